@@ -22,17 +22,17 @@ use crate::{
     args::{Backup, BackupCommand, VerifyBackup},
     cluster_config::ClusterConfig,
     endpoint::Endpoint,
-    failure::{Failure, Outcome},
-    manifest::{CONFIG_NAME, CRC64, Manifest, ShardFile, create_private, damaged},
-    output::{say, tell},
+    failure::{Failure, CliResult},
+    manifest::{CONFIG_NAME, CRC64, Manifest, ShardFile, create_private, checksum_error},
+    output::{print_line, eprint_line},
     ownership::{Source, resolve},
-    past,
+    pitr,
     progress::Progress,
     restore_plan::{VerifiedBackup, inspect, slots_from},
-    survey::{self, Survey},
-    table::{bytes, counted},
-    view::{Member, Role, SLOT_COUNT, Shard, slot_ranges, to_ranges},
-    wire::{Connection, Read},
+    diagnostics::{self, ClusterStatus},
+    table::{format_bytes, pluralize},
+    view::{Member, Role, SLOT_COUNT, Shard, format_slots, to_ranges},
+    connection::{Connection, ReplyExt},
 };
 
 /// A backup starts over until this long after its first failure, and at least [`ATTEMPTS_MIN`] times.
@@ -40,13 +40,13 @@ const RETRY_TIMEOUT: Duration = Duration::from_secs(20);
 const ATTEMPTS_MIN: u32 = 3;
 
 /// How long a shard may take to write its snapshot.
-const SNAPSHOT_PATIENCE: Duration = Duration::from_hours(1);
+const SNAPSHOT_TIMEOUT: Duration = Duration::from_hours(1);
 
 /// How long a node may take to send one chunk of a snapshot.
-const PIECE_PATIENCE: Duration = Duration::from_secs(30);
+const CHUNK_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A snapshot that a node has written and that is ready to download.
-pub struct Taken {
+pub struct RemoteSnapshot {
     node: Connection,
     cluster: String,
     config: ClusterConfig,
@@ -54,24 +54,24 @@ pub struct Taken {
     pub file: ShardFile,
 }
 
-pub async fn run(args: &Backup) -> Outcome {
+pub async fn run(args: &Backup) -> CliResult {
     let dir = match (&args.command, &args.dir) {
         (Some(BackupCommand::Verify(args)), _) => return verify(args).await,
         (None, dir) => dir.as_deref().expect("the directory is required without a subcommand"),
     };
     let password = args.access.password.as_deref();
-    let mut survey = survey::take(&args.node, password).await?;
+    let mut status = diagnostics::collect(&args.node, password).await?;
     prepare(dir)?;
     let mut progress = Progress::new(args.output.json);
     let (mut attempts, mut first_failure, mut backoff) = (0, None, crate::retry::backoff());
     let (manifest, config) = loop {
         let mut created = Vec::new();
-        let failure = match attempt(&survey, dir, password, &mut created, &mut progress).await {
+        let failure = match attempt(&status, dir, password, &mut created, &mut progress).await {
             Ok(backup) => break backup,
             Err(failure) => failure,
         };
         for name in created {
-            fs::remove_file(dir.join(name)).map_err(|error| unwritable(dir, &error))?;
+            fs::remove_file(dir.join(name)).map_err(|error| write_error(dir, &error))?;
         }
         attempts += 1;
         let elapsed = first_failure.get_or_insert_with(Instant::now).elapsed();
@@ -80,10 +80,10 @@ pub async fn run(args: &Backup) -> Outcome {
         }
         progress.step(format!("starting over: {failure}"));
         sleep(backoff.next_delay()).await;
-        let members: Vec<Endpoint> = survey.view.members().map(Member::endpoint).collect();
+        let members: Vec<Endpoint> = status.view.members().map(Member::endpoint).collect();
         for seed in members.iter().cycle().skip(attempts as usize).take(members.len()) {
-            if let Ok(newer) = survey::take(seed, password).await {
-                survey = newer;
+            if let Ok(newer) = diagnostics::collect(seed, password).await {
+                status = newer;
                 break;
             }
         }
@@ -94,14 +94,14 @@ pub async fn run(args: &Backup) -> Outcome {
         file.sync_all()?;
         manifest.write(dir)
     };
-    finish().map_err(|error| unwritable(dir, &error))?;
+    finish().map_err(|error| write_error(dir, &error))?;
     progress.finish();
     if args.output.json {
-        say(serde_json::to_string(&manifest).expect("the manifest was serialized before"));
+        print_line(serde_json::to_string(&manifest).expect("the manifest was serialized before"));
     } else {
         let total = manifest.shards.iter().map(|shard| shard.bytes).sum();
-        let shards = counted(manifest.shards.len() as u64, "shard");
-        say(format_args!("{shards}, {} in {}", bytes(total), dir.display()));
+        let shards = pluralize(manifest.shards.len() as u64, "shard");
+        print_line(format_args!("{shards}, {} in {}", format_bytes(total), dir.display()));
     }
     Ok(())
 }
@@ -109,31 +109,31 @@ pub async fn run(args: &Backup) -> Outcome {
 /// Fetches one snapshot of every shard. Returns the manifest and the contents of [`CONFIG_NAME`], and
 /// appends the names of the files that it creates to `created`.
 async fn attempt(
-    survey: &Survey,
+    status: &ClusterStatus,
     dir: &Path,
     password: Option<&str>,
     created: &mut Vec<String>,
     progress: &mut Progress,
-) -> Outcome<(Manifest, Vec<u8>)> {
-    let shards = &survey.view.shards;
-    progress.step(format!("taking snapshots of {}", counted(shards.len() as u64, "shard")));
-    let outcomes = join_all(shards.iter().map(|shard| take(survey, shard, password))).await;
+) -> CliResult<(Manifest, Vec<u8>)> {
+    let shards = &status.view.shards;
+    progress.step(format!("taking snapshots of {}", pluralize(shards.len() as u64, "shard")));
+    let outcomes = join_all(shards.iter().map(|shard| take_snapshot(status, shard, password))).await;
     let mut snapshots = Vec::new();
     for (shard, outcome) in shards.iter().zip(outcomes) {
         match outcome {
-            Ok(taken) => snapshots.push(taken),
+            Ok(snapshot) => snapshots.push(snapshot),
             // If it has received slots by now, the coverage check fails.
             Err(_) if shard.slots.is_empty() => {}
             Err(failure) => return Err(failure),
         }
     }
     let (count, mut histories) = (snapshots.len(), Vec::new());
-    for (nth, taken) in snapshots.iter_mut().enumerate() {
-        let path = dir.join(&taken.file.file);
-        let file = create_private(&path).map_err(|error| unwritable(&path, &error))?;
-        created.push(taken.file.file.clone());
-        fetch(taken, file, &path, &format!("shard {} of {count}", nth + 1), progress).await?;
-        histories.push(inspect(dir, &taken.file)?.0);
+    for (nth, snapshot) in snapshots.iter_mut().enumerate() {
+        let path = dir.join(&snapshot.file.file);
+        let file = create_private(&path).map_err(|error| write_error(&path, &error))?;
+        created.push(snapshot.file.file.clone());
+        fetch(snapshot, file, &path, &format!("shard {} of {count}", nth + 1), progress).await?;
+        histories.push(inspect(dir, &snapshot.file)?.0);
     }
     let sources = resolve(&histories);
     let owners = |slot: usize| histories.iter().filter(|history| history.serves(slot)).count();
@@ -142,12 +142,12 @@ async fn attempt(
     if !unclear.is_empty() {
         return Err(Failure::unfinished(format!(
             "slots {} are not in exactly one snapshot; see `cluster-cli jobs` and `cluster-cli check`",
-            slot_ranges(&unclear)
+            format_slots(&unclear)
         )));
     }
     let cluster = snapshots[0].cluster.clone();
     let (mut files, mut configs) = (Vec::new(), Vec::new());
-    for (shard, Taken { file, config, .. }) in snapshots.into_iter().enumerate() {
+    for (shard, RemoteSnapshot { file, config, .. }) in snapshots.into_iter().enumerate() {
         let slots = slots_from(&sources, Source { shard, index: file.index });
         files.push(ShardFile { slots, ..file });
         configs.push(config);
@@ -157,20 +157,20 @@ async fn attempt(
 }
 
 /// Runs `backup verify`.
-async fn verify(args: &VerifyBackup) -> Outcome {
+async fn verify(args: &VerifyBackup) -> CliResult {
     let mut progress = Progress::new(args.output.json);
     let backup = VerifiedBackup::open(&args.dir, &mut progress)?;
     backup.plan().require_complete()?;
-    let plan = past::plan(&backup, &args.point, past::local_time_ms(), &mut progress).await?;
+    let plan = pitr::plan(&backup, &args.point, pitr::local_time_ms(), &mut progress).await?;
     plan.require_complete()?;
     progress.finish();
     let files = backup.manifest.shards.len();
     if plan.config.is_none() {
-        tell(OLD_FORMAT);
+        eprint_line(OLD_FORMAT);
     }
     if args.output.json {
         let config = plan.config.as_ref();
-        say(json!({
+        print_line(json!({
             "files": files,
             "slots": SLOT_COUNT,
             "format": backup.manifest.format,
@@ -178,8 +178,8 @@ async fn verify(args: &VerifyBackup) -> Outcome {
             "settings": config.map(|config| config.settings.len()),
         }));
     } else {
-        let files = counted(files as u64, "file");
-        say(format_args!("ok: {files} with valid checksums, all {SLOT_COUNT} slots covered"));
+        let files = pluralize(files as u64, "file");
+        print_line(format_args!("ok: {files} with valid checksums, all {SLOT_COUNT} slots covered"));
     }
     Ok(())
 }
@@ -189,8 +189,8 @@ pub const OLD_FORMAT: &str = "this backup was written by an earlier release: it 
     settings, and does not prove that it was taken from the current leaders' logs";
 
 /// The directory must be new or empty: nothing is overwritten.
-fn prepare(dir: &Path) -> Outcome {
-    let failed = |error| unwritable(dir, &error);
+fn prepare(dir: &Path) -> CliResult {
+    let failed = |error| write_error(dir, &error);
     DirBuilder::new().recursive(true).mode(0o700).create(dir).map_err(failed)?;
     if fs::read_dir(dir).map_err(failed)?.next().is_some() {
         return Err(Failure::refused(format!(
@@ -201,14 +201,14 @@ fn prepare(dir: &Path) -> Outcome {
     Ok(())
 }
 
-fn unwritable(path: &Path, error: &std::io::Error) -> Failure {
+fn write_error(path: &Path, error: &std::io::Error) -> Failure {
     Failure::unfinished(format!("{}: {error}; the backup is not complete", path.display()))
 }
 
 /// Takes a snapshot of a shard on a follower, or on the leader if no follower can.
-pub async fn take(survey: &Survey, shard: &Shard, password: Option<&str>) -> Outcome<Taken> {
+pub async fn take_snapshot(status: &ClusterStatus, shard: &Shard, password: Option<&str>) -> CliResult<RemoteSnapshot> {
     let leader = shard.leader().ok_or_else(|| {
-        let slots = slot_ranges(&shard.slots);
+        let slots = format_slots(&shard.slots);
         Failure::refused(format!("the shard with slots {slots} has no leader; see `cluster-cli check`"))
     })?;
     let mut node = Connection::open(&leader.endpoint(), password).await?;
@@ -218,27 +218,27 @@ pub async fn take(survey: &Survey, shard: &Shard, password: Option<&str>) -> Out
     let (offset, config) = offset.zip(config).ok_or_else(|| {
         Failure::refused(format!("{} sent a malformed reply to CLUSTER BACKUPINFO", leader.address))
     })?;
-    let answers = |id: &str| survey.answer(id).is_some_and(|answer| answer.report.is_ok());
-    let followers = shard.members.iter().filter(|it| it.role == Role::Follower && answers(&it.id));
+    let is_reachable = |id: &str| status.node(id).is_some_and(|answer| answer.report.is_ok());
+    let followers = shard.members.iter().filter(|it| it.role == Role::Follower && is_reachable(&it.id));
     let mut outcome = None;
     for member in followers.chain([leader]) {
-        match take_from(&member.endpoint(), shard, offset, password).await {
-            Ok(taken) => return Ok(Taken { config, ..taken }),
+        match take_snapshot_on(&member.endpoint(), shard, offset, password).await {
+            Ok(snapshot) => return Ok(RemoteSnapshot { config, ..snapshot }),
             Err(failure) => outcome = Some(failure),
         }
     }
     Err(outcome.expect("at least the leader was asked"))
 }
 
-async fn take_from(
+async fn take_snapshot_on(
     address: &Endpoint,
     shard: &Shard,
     offset: i64,
     password: Option<&str>,
-) -> Outcome<Taken> {
+) -> CliResult<RemoteSnapshot> {
     let mut node = Connection::open(address, password).await?;
     let offset = offset.to_string();
-    let reply = node.call_patiently(&["CLUSTER", "BACKUP", &offset], SNAPSHOT_PATIENCE).await?;
+    let reply = node.call_with_timeout(&["CLUSTER", "BACKUP", &offset], SNAPSHOT_TIMEOUT).await?;
     let read = |reply: &Reply| {
         let number = |name| reply.field(name)?.text()?.parse::<u64>().ok();
         let text = |name| reply.field(name)?.text();
@@ -259,58 +259,58 @@ async fn take_from(
     let (cluster, file) = read(&reply).ok_or_else(|| {
         Failure::refused(format!("{address} sent a malformed reply to CLUSTER BACKUP"))
     })?;
-    Ok(Taken { node, cluster, config: ClusterConfig::default(), file })
+    Ok(RemoteSnapshot { node, cluster, config: ClusterConfig::default(), file })
 }
 
 /// Downloads a snapshot into `out` and verifies its checksum.
 async fn fetch(
-    taken: &mut Taken,
+    snapshot: &mut RemoteSnapshot,
     mut out: fs::File,
     path: &Path,
     label: &str,
     progress: &mut Progress,
-) -> Outcome {
-    let failed = |error| unwritable(path, &error);
+) -> CliResult {
+    let failed = |error| write_error(path, &error);
     let (mut digest, mut last) = (CRC64.digest(), Vec::new());
-    let take = |_, piece: &[u8]| {
-        out.write_all(piece).map_err(failed)?;
+    let take = |_, chunk: &[u8]| {
+        out.write_all(chunk).map_err(failed)?;
         // The last eight bytes are the checksum, and may span two chunks.
-        last.extend_from_slice(piece);
+        last.extend_from_slice(chunk);
         let before = last.len().saturating_sub(8);
         digest.update(&last[..before]);
         last.drain(..before);
         Ok(())
     };
-    taken.fetch(take, label, progress).await?;
+    snapshot.fetch(take, label, progress).await?;
     out.sync_all().map_err(failed)?;
     let checksum = digest.finalize();
-    if last != checksum.to_le_bytes() || taken.file.crc64 != format!("{checksum:016x}") {
-        return Err(damaged(path));
+    if last != checksum.to_le_bytes() || snapshot.file.crc64 != format!("{checksum:016x}") {
+        return Err(checksum_error(path));
     }
     Ok(())
 }
 
-impl Taken {
+impl RemoteSnapshot {
     /// Downloads the snapshot, calling `take` with each chunk and its offset.
     pub async fn fetch(
         &mut self,
-        mut take: impl FnMut(u64, &[u8]) -> Outcome,
+        mut take: impl FnMut(u64, &[u8]) -> CliResult,
         label: &str,
         progress: &mut Progress,
-    ) -> Outcome {
-        let Taken { node, file, .. } = self;
+    ) -> CliResult {
+        let RemoteSnapshot { node, file, .. } = self;
         let mut position = 0;
         while position < file.bytes {
             let tenths = position * 10 / file.bytes;
-            progress.step(format!("{label}: {} % of {}", tenths * 10, bytes(file.bytes)));
+            progress.step(format!("{label}: {} % of {}", tenths * 10, format_bytes(file.bytes)));
             let request = ["CLUSTER", "BACKUPDATA", &position.to_string()];
-            let reply = node.call_patiently(&request, PIECE_PATIENCE).await?;
-            let piece = reply.as_bytes().filter(|piece| !piece.is_empty());
-            let piece = piece.ok_or_else(|| {
+            let reply = node.call_with_timeout(&request, CHUNK_TIMEOUT).await?;
+            let chunk = reply.as_bytes().filter(|chunk| !chunk.is_empty());
+            let chunk = chunk.ok_or_else(|| {
                 Failure::unfinished(format!("{} sent a truncated snapshot", file.node))
             })?;
-            take(position, piece)?;
-            position += piece.len() as u64;
+            take(position, chunk)?;
+            position += chunk.len() as u64;
         }
         Ok(())
     }

@@ -5,73 +5,73 @@ use serde_json::json;
 
 use crate::{
     args::Target,
-    failure::{Code, Failure, Outcome},
-    findings::{Finding, Severity, accepts_changes, judge, judge_jobs, sort, worst},
-    jobs::job::known_to,
-    output::{say, show},
-    status::summary_of,
-    survey::{self, Survey},
-    table::{counted, wrapped},
+    failure::{Code, Failure, CliResult},
+    findings::{Finding, Severity, accepts_changes, diagnose, check_jobs, sort, worst_severity},
+    jobs::job::list_or_empty,
+    output::{print_line, print_text},
+    status::summary_line,
+    diagnostics::{self, ClusterStatus},
+    table::{pluralize, wrap_text},
 };
 
 /// The default terminal width.
 const WIDTH: usize = 80;
 
 /// Runs `check`.
-pub async fn check(args: &Target) -> Outcome {
-    let survey = survey::take_confirmed(&args.node, args.access.password.as_deref()).await?;
-    let findings = judge(&survey);
+pub async fn check(args: &Target) -> CliResult {
+    let status = diagnostics::collect_confirmed(&args.node, args.access.password.as_deref()).await?;
+    let findings = diagnose(&status);
     if args.output.json {
-        print_document(&survey, &findings);
+        print_json(&status, &findings);
     } else {
-        if worst(&findings).is_none() {
-            say(all_is_well(&survey));
+        if worst_severity(&findings).is_none() {
+            print_line(healthy_summary(&status));
         }
         for finding in &findings {
-            say(format_args!("{}: {}", finding.severity.name(), finding.text));
+            print_line(format_args!("{}: {}", finding.severity.name(), finding.text));
         }
     }
-    conclude(&findings)
+    exit_status(&findings)
 }
 
 /// Runs `doctor`.
-pub async fn doctor(args: &Target) -> Outcome {
+pub async fn doctor(args: &Target) -> CliResult {
     let password = args.access.password.as_deref();
-    let survey = survey::take_confirmed(&args.node, password).await?;
-    let mut findings = judge(&survey);
-    if accepts_changes(&survey) {
-        findings.extend(judge_jobs(&known_to(&args.node, password).await, &survey.entrance()));
+    let status = diagnostics::collect_confirmed(&args.node, password).await?;
+    let mut findings = diagnose(&status);
+    if accepts_changes(&status) {
+        findings.extend(check_jobs(&list_or_empty(&args.node, password).await, &status.contact_address()));
     }
     sort(&mut findings);
     if args.output.json {
-        print_document(&survey, &findings);
+        print_json(&status, &findings);
     } else {
-        let is_well = worst(&findings).is_none();
-        say(if is_well { all_is_well(&survey) } else { summary_of(&survey, &findings) });
-        show(explain(&findings));
+        let is_healthy = worst_severity(&findings).is_none();
+        print_line(if is_healthy { healthy_summary(&status) } else { summary_line(&status, &findings) });
+        print_text(explain(&findings));
     }
-    conclude(&findings)
+    exit_status(&findings)
 }
 
-fn all_is_well(survey: &Survey) -> String {
+fn healthy_summary(status: &ClusterStatus) -> String {
     format!(
         "ok: {} on {}; every shard and the topology group can commit, and every replica is \
          receiving the log",
-        counted(survey.view.shards.len() as u64, "shard"),
-        counted(survey.answers.len() as u64, "node")
+        pluralize(status.view.shards.len() as u64, "shard"),
+        pluralize(status.nodes.len() as u64, "node")
     )
 }
 
-fn print_document(survey: &Survey, findings: &[Finding]) {
-    let state = worst(findings).map_or("ok", Severity::name);
-    let (shards, nodes) = (survey.view.shards.len(), survey.answers.len());
-    say(json!({ "state": state, "shards": shards, "nodes": nodes, "findings": findings }));
+fn print_json(status: &ClusterStatus, findings: &[Finding]) {
+    let state = worst_severity(findings).map_or("ok", Severity::name);
+    let (shards, nodes) = (status.view.shards.len(), status.nodes.len());
+    print_line(json!({ "state": state, "shards": shards, "nodes": nodes, "findings": findings }));
 }
 
-fn conclude(findings: &[Finding]) -> Outcome {
+fn exit_status(findings: &[Finding]) -> CliResult {
     let count = findings.iter().filter(|finding| finding.severity > Severity::Advice).count();
-    let found = counted(count as u64, "finding");
-    match worst(findings) {
+    let found = pluralize(count as u64, "finding");
+    match worst_severity(findings) {
         Some(Severity::Broken) => {
             Err(Failure::new(Code::Broken, format!("{found}; part of the cluster is unavailable")))
         }
@@ -83,11 +83,11 @@ fn conclude(findings: &[Finding]) -> Outcome {
 }
 
 /// Succeeds if the cluster is healthy. Otherwise fails with the exit code of `check` and all findings.
-pub fn require_healthy(survey: &Survey) -> Outcome {
-    let findings = judge(survey);
+pub fn require_healthy(status: &ClusterStatus) -> CliResult {
+    let findings = diagnose(status);
     let problems = findings.iter().filter(|finding| finding.severity > Severity::Advice);
     let problems: Vec<&str> = problems.map(|finding| finding.text.as_str()).collect();
-    conclude(&findings).map_err(|failure| Failure::new(failure.code, problems.join("; ")))
+    exit_status(&findings).map_err(|failure| Failure::new(failure.code, problems.join("; ")))
 }
 
 /// Formats each finding with its explanation and suggested command.
@@ -96,8 +96,8 @@ fn explain(findings: &[Finding]) -> String {
         let title = format!("{}: {}", finding.severity.name(), finding.text);
         let mut text = format!(
             "\n{}{}",
-            wrapped(&title, WIDTH, ""),
-            wrapped(&finding.explanation, WIDTH, "  ")
+            wrap_text(&title, WIDTH, ""),
+            wrap_text(&finding.explanation, WIDTH, "  ")
         );
         if let Some(command) = &finding.command {
             text.extend(["  $ ", command, "\n"]);
@@ -110,11 +110,11 @@ fn explain(findings: &[Finding]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::survey::fixture::{survey, whole};
+    use crate::diagnostics::fixture::{status_from_view, healthy_view};
 
     #[test]
-    fn a_finding_is_explained_and_names_its_command() {
-        let mut view = whole();
+    fn explanation_includes_suggested_command() {
+        let mut view = healthy_view();
         view.shards[1].members[2].id = "silent".into();
         let expected = "
 degraded: 127.0.0.1:7005 of shard B is unreachable
@@ -122,6 +122,6 @@ degraded: 127.0.0.1:7005 of shard B is unreachable
   no answer
   $ cluster-cli replace-node 127.0.0.1:7005 NEW:PORT --node 127.0.0.1:7000
 ";
-        assert_eq!(explain(&judge(&survey(view))), expected);
+        assert_eq!(explain(&diagnose(&status_from_view(view))), expected);
     }
 }

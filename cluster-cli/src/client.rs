@@ -11,17 +11,17 @@ use tokio::time::{Instant, sleep};
 use crate::{
     address::Address,
     endpoint::Endpoint,
-    failure::{Code, Outcome},
-    survey::{self, Survey},
+    failure::{Code, CliResult},
+    diagnostics::{self, ClusterStatus},
     view::View,
-    wire::{Connection, is_transient, is_unknown, refusal},
+    connection::{Connection, is_transient, is_unknown_command, reply_error},
 };
 
 /// Long enough for an election in a shard or in the topology group.
-const PATIENCE: Duration = Duration::from_secs(15);
+const RETRY_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// The reply timeout, which allows for commands that need consensus.
-const AGREED_WITHIN: Duration = Duration::from_secs(10);
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A client of the whole cluster.
 #[derive(Debug)]
@@ -34,12 +34,12 @@ pub struct Client {
 
 impl Client {
     /// Connects to `seed`, which must be reachable, and discovers the other nodes from it.
-    pub async fn open(seed: &Endpoint, password: Option<&str>) -> Outcome<Self> {
+    pub async fn open(seed: &Endpoint, password: Option<&str>) -> CliResult<Self> {
         let mut connection = Connection::open(seed, password).await?;
         let view = connection.view().await?;
         let password = password.map(str::to_owned);
         let mut client = Self { password, nodes: vec![seed.clone()], connection: Some(connection) };
-        client.meet(&view);
+        client.learn_nodes(&view);
         Ok(client)
     }
 
@@ -48,17 +48,17 @@ impl Client {
     }
 
     /// Collects the status of all nodes, starting from the first known node that responds.
-    pub async fn survey(&mut self) -> Outcome<Survey> {
+    pub async fn cluster_status(&mut self) -> CliResult<ClusterStatus> {
         let mut last = None;
-        for place in 0..self.nodes.len() {
-            match survey::take(&self.nodes[place], self.password()).await {
-                Ok(survey) => {
-                    if place > 0 {
-                        self.nodes[..=place].rotate_right(1);
+        for index in 0..self.nodes.len() {
+            match diagnostics::collect(&self.nodes[index], self.password()).await {
+                Ok(status) => {
+                    if index > 0 {
+                        self.nodes[..=index].rotate_right(1);
                         self.connection = None;
                     }
-                    self.meet(&survey.view);
-                    return Ok(survey);
+                    self.learn_nodes(&status.view);
+                    return Ok(status);
                 }
                 Err(failure) => last = Some(failure),
             }
@@ -67,23 +67,23 @@ impl Client {
     }
 
     /// Returns the topology as the current node sees it.
-    pub async fn view(&mut self) -> Outcome<View> {
+    pub async fn view(&mut self) -> CliResult<View> {
         let reply = self.call(&["CLUSTER", "SHARDS"]).await?;
         self.connection.as_ref().expect("the call has just used this connection").read_view(&reply)
     }
 
     /// Sends a command, following redirects and retrying on other nodes until the retry timeout.
-    pub async fn call(&mut self, command: &[&str]) -> Outcome<Reply> {
-        let deadline = Instant::now() + PATIENCE;
-        let mut silent = 0;
+    pub async fn call(&mut self, command: &[&str]) -> CliResult<Reply> {
+        let deadline = Instant::now() + RETRY_TIMEOUT;
+        let mut unreachable = 0;
         let mut backoff = crate::retry::backoff();
         loop {
-            let failure = match self.ask(command).await {
+            let failure = match self.send(command).await {
                 Ok(Reply::Error(text)) => {
-                    let failure = refusal(&self.nodes[0], command, &text);
-                    match redirection(&text) {
-                        Some(elsewhere) => self.follow_redirect(&elsewhere).await,
-                        None if failure.is_from_removed_node() => self.ask_another(),
+                    let failure = reply_error(&self.nodes[0], command, &text);
+                    match parse_redirect(&text) {
+                        Some(target) => self.follow_redirect(&target).await,
+                        None if failure.is_from_removed_node() => self.rotate_node(),
                         None if is_transient(&text) => {}
                         None => return Err(failure),
                     }
@@ -91,9 +91,9 @@ impl Client {
                 }
                 Ok(reply) => return Ok(reply),
                 Err(failure) if failure.code == Code::Unreachable => {
-                    self.ask_another();
-                    silent += 1;
-                    if silent < self.nodes.len() {
+                    self.rotate_node();
+                    unreachable += 1;
+                    if unreachable < self.nodes.len() {
                         continue;
                     }
                     failure
@@ -108,28 +108,28 @@ impl Client {
     }
 
     /// Like [`Client::call`], but returns `None` if the node's release does not have the command.
-    pub async fn call_if_known(&mut self, command: &[&str]) -> Outcome<Option<Reply>> {
-        match self.ask(command).await {
-            Ok(Reply::Error(text)) if is_unknown(&text) => Ok(None),
+    pub async fn call_if_known(&mut self, command: &[&str]) -> CliResult<Option<Reply>> {
+        match self.send(command).await {
+            Ok(Reply::Error(text)) if is_unknown_command(&text) => Ok(None),
             Ok(Reply::Error(_)) | Err(_) => self.call(command).await.map(Some),
             Ok(reply) => Ok(Some(reply)),
         }
     }
 
-    async fn ask(&mut self, command: &[&str]) -> Outcome<Reply> {
+    async fn send(&mut self, command: &[&str]) -> CliResult<Reply> {
         let mut connection = if let Some(connection) = self.connection.take() {
             connection
         } else {
             let node = Connection::open(&self.nodes[0], self.password()).await?;
-            node.with_patience(AGREED_WITHIN)
+            node.with_timeout(COMMAND_TIMEOUT)
         };
-        let reply = connection.ask(command).await?;
+        let reply = connection.call_raw(command).await?;
         self.connection = Some(connection);
         Ok(reply)
     }
 
     /// Stops using a node that is being removed, because a node cannot be asked to forget itself.
-    pub fn part_with(&mut self, node: &Address) {
+    pub fn exclude_node(&mut self, node: &Address) {
         if self.nodes.len() > 1 {
             self.nodes.retain(|known| known.address() != node);
             self.connection = None;
@@ -137,13 +137,13 @@ impl Client {
     }
 
     /// Switches to the next known node.
-    pub fn ask_another(&mut self) {
+    pub fn rotate_node(&mut self) {
         self.nodes.rotate_left(1);
         self.connection = None;
     }
 
     /// Adds the members of `view` to the known nodes.
-    fn meet(&mut self, view: &View) {
+    fn learn_nodes(&mut self, view: &View) {
         for member in view.members() {
             // A replacement may have taken over the address of an earlier member.
             match self.nodes.iter_mut().find(|known| *known.address() == member.address) {
@@ -158,16 +158,16 @@ impl Client {
         if let Some(mut connection) = self.connection.take()
             && let Ok(view) = connection.view().await
         {
-            self.meet(&view);
+            self.learn_nodes(&view);
         }
-        if let Some(place) = self.nodes.iter().position(|known| known.address() == target) {
-            self.nodes[..=place].rotate_right(1);
+        if let Some(index) = self.nodes.iter().position(|known| known.address() == target) {
+            self.nodes[..=index].rotate_right(1);
         }
     }
 }
 
 /// Parses the target of a redirect such as `MOVED 0 10.0.0.1:7000` or `REDIRECT 10.0.0.1:7000`.
-fn redirection(error: &str) -> Option<Address> {
+fn parse_redirect(error: &str) -> Option<Address> {
     let mut words = error.split_whitespace();
     matches!(words.next(), Some("MOVED" | "ASK" | "REDIRECT"))
         .then(|| words.last()?.parse().ok())?
@@ -178,12 +178,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_redirection_names_a_node() {
+    fn redirect_target_is_parsed() {
         let there = Some(Address::new("10.0.0.1", 7000));
-        assert_eq!(redirection("MOVED 0 10.0.0.1:7000"), there);
-        assert_eq!(redirection("REDIRECT 10.0.0.1:7000"), there);
+        assert_eq!(parse_redirect("MOVED 0 10.0.0.1:7000"), there);
+        assert_eq!(parse_redirect("REDIRECT 10.0.0.1:7000"), there);
         for text in ["", "MOVED", "MOVED 3", "ERR no 10.0.0.1:7000"] {
-            assert_eq!(redirection(text), None, "{text}");
+            assert_eq!(parse_redirect(text), None, "{text}");
         }
     }
 }

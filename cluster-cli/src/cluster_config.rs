@@ -20,11 +20,11 @@ use tokio::time::{Instant, sleep};
 
 use crate::{
     endpoint::Endpoint,
-    failure::{Failure, Outcome},
-    output::tell,
-    survey::{Survey, number},
+    failure::{Failure, CliResult},
+    output::eprint_line,
+    diagnostics::{ClusterStatus, info_number},
     view::Role,
-    wire::{Connection, Read as _},
+    connection::{Connection, ReplyExt as _},
     writer::{Request, Writer},
 };
 
@@ -103,7 +103,7 @@ impl ClusterConfig {
     }
 
     /// Decides which users and roles to restore, without changing anything.
-    pub async fn acl_changes(&self, node: &mut Connection) -> Outcome<AclChanges> {
+    pub async fn acl_changes(&self, node: &mut Connection) -> CliResult<AclChanges> {
         let hint = |failure: Failure| {
             Failure::new(failure.code, format!("{failure}; --data-only skips users and settings"))
         };
@@ -151,11 +151,11 @@ impl ClusterConfig {
     }
 
     /// Sets the settings on all running nodes, and returns how many were changed.
-    pub async fn restore_settings(&self, target: &mut Writer) -> Outcome<usize> {
+    pub async fn restore_settings(&self, target: &mut Writer) -> CliResult<usize> {
         let mut changed = 0;
         for (name, value) in &self.settings {
             if !lookup(name).is_some_and(quoris_config::Directive::is_backed_up) {
-                tell(format_args!("setting {name} was not restored: this release cannot set it"));
+                eprint_line(format_args!("setting {name} was not restored: this release cannot set it"));
                 continue;
             }
             let deadline = Instant::now() + SETTING_TIMEOUT;
@@ -185,11 +185,11 @@ pub struct AclChanges {
 
 impl AclChanges {
     /// Runs the commands in order, and returns how many there were.
-    pub async fn apply(self, target: &mut Writer) -> Outcome<usize> {
-        self.notes.iter().for_each(tell);
+    pub async fn apply(self, target: &mut Writer) -> CliResult<usize> {
+        self.notes.iter().for_each(eprint_line);
         for command in &self.commands {
             let words: Vec<&[u8]> = command.iter().map(Vec::as_slice).collect();
-            target.deliver(vec![Request::of_any(0, &words)]).await.map_err(|failure| {
+            target.deliver(vec![Request::keyless(0, &words)]).await.map_err(|failure| {
                 Failure::unfinished(format!(
                     "the keys are restored, but not all users and roles, starting with {}: {failure}",
                     words[2].escape_ascii()
@@ -206,10 +206,10 @@ async fn restore_setting(
     value: &str,
     target: &mut Writer,
     is_changed: &mut bool,
-) -> Outcome {
-    let survey = target.survey().await?;
-    let mut members: Vec<_> = survey.view.members().collect();
-    members.retain(|member| survey.report(&member.id).is_some());
+) -> CliResult {
+    let status = target.cluster_status().await?;
+    let mut members: Vec<_> = status.view.members().collect();
+    members.retain(|member| status.report(&member.id).is_some());
     // Followers accept a replicated setting only after their leader has it.
     members.sort_by_key(|member| member.role != Role::Leader);
     let default = Config::default().print(name);
@@ -223,16 +223,16 @@ async fn restore_setting(
         }
         if current != default {
             let current = current.unwrap_or_default();
-            tell(format_args!("setting {name} {value} was not restored: {endpoint} has {current}"));
+            eprint_line(format_args!("setting {name} {value} was not restored: {endpoint} has {current}"));
             return Ok(());
         }
         outdated.push(node);
     }
     if name == "maxmemory"
         && !outdated.is_empty()
-        && value.parse().is_ok_and(|max| exceeds(&survey, max))
+        && value.parse().is_ok_and(|max| exceeds(&status, max))
     {
-        tell(format_args!("setting {name} {value} was not restored: the data does not fit"));
+        eprint_line(format_args!("setting {name} {value} was not restored: the data does not fit"));
         return Ok(());
     }
     for node in &mut outdated {
@@ -243,9 +243,9 @@ async fn restore_setting(
 }
 
 /// Whether the data of any node takes more than `maxmemory` bytes.
-fn exceeds(survey: &Survey, maxmemory: u64) -> bool {
-    survey.reports().any(|report| {
-        let uncounted = number(&report.general, "mem_not_counted_for_evict").unwrap_or(0);
+fn exceeds(status: &ClusterStatus, maxmemory: u64) -> bool {
+    status.reports().any(|report| {
+        let uncounted = info_number(&report.server_info, "mem_not_counted_for_evict").unwrap_or(0);
         report.memory_bytes.saturating_sub(uncounted) > maxmemory
     })
 }

@@ -15,19 +15,19 @@ use crate::{
     address::Address,
     args::{ClusterTarget, ConfigCommand, ConfigGet, ConfigSet},
     confirm::confirm,
-    failure::{Failure, Outcome},
-    output::{say, show, tell},
-    survey::report,
-    table::{counted, layout},
+    failure::{Failure, CliResult},
+    output::{print_line, print_text, eprint_line},
+    diagnostics::fetch_report,
+    table::{pluralize, format_table},
     view::Role,
-    wire::{Connection, Read, refusal},
+    connection::{Connection, ReplyExt, reply_error},
 };
 
 /// How long a follower may take to apply a setting that was changed on its leader.
-const FOLLOWING_MAX: Duration = Duration::from_secs(3);
-const POLL_EVERY: Duration = Duration::from_millis(50);
+const REPLICATION_TIMEOUT: Duration = Duration::from_secs(3);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-pub async fn run(command: &ConfigCommand) -> Outcome {
+pub async fn run(command: &ConfigCommand) -> CliResult {
     match command {
         ConfigCommand::Get(args) => get(args).await,
         ConfigCommand::Set(args) => set(args).await,
@@ -37,7 +37,7 @@ pub async fn run(command: &ConfigCommand) -> Outcome {
 /// A member of the cluster.
 struct Node {
     address: Address,
-    leads: bool,
+    is_leader: bool,
     connection: Connection,
 }
 
@@ -45,47 +45,47 @@ type Values = BTreeMap<String, String>;
 
 impl Node {
     /// Returns the directives that match the patterns, with their values.
-    async fn values(&mut self, patterns: &[&str]) -> Outcome<Values> {
+    async fn values(&mut self, patterns: &[&str]) -> CliResult<Values> {
         let reply = self.connection.call(&[&["CONFIG", "GET"], patterns].concat()).await?;
         let pairs = reply.items().chunks_exact(2);
         Ok(pairs.filter_map(|pair| Some((pair[0].text()?, pair[1].text()?))).collect())
     }
 
-    async fn set(&mut self, pairs: &[(&str, &str)]) -> Outcome {
+    async fn set(&mut self, pairs: &[(&str, &str)]) -> CliResult {
         let words = pairs.iter().flat_map(|(name, value)| [*name, *value]);
         let command: Vec<&str> = ["CONFIG", "SET"].into_iter().chain(words).collect();
-        let deadline = Instant::now() + FOLLOWING_MAX;
+        let deadline = Instant::now() + REPLICATION_TIMEOUT;
         loop {
-            let reply = self.connection.ask(&command).await?;
+            let reply = self.connection.call_raw(&command).await?;
             match reply.as_error() {
                 None => return Ok(()),
-                Some(_) if !self.leads && Instant::now() < deadline => sleep(POLL_EVERY).await,
-                Some(text) => return Err(refusal(&self.address, &command, text)),
+                Some(_) if !self.is_leader && Instant::now() < deadline => sleep(POLL_INTERVAL).await,
+                Some(text) => return Err(reply_error(&self.address, &command, text)),
             }
         }
     }
 }
 
 /// Connects to all nodes, leaders first. Each entry is a connection or its error.
-async fn open(target: &ClusterTarget) -> Outcome<Vec<Outcome<Node>>> {
+async fn open(target: &ClusterTarget) -> CliResult<Vec<CliResult<Node>>> {
     let password = target.access.password.as_deref();
-    let view = report(&target.node, password).await?.view;
+    let view = fetch_report(&target.node, password).await?.view;
     let mut members: Vec<_> = view.members().collect();
     members.sort_by_key(|member| member.role != Role::Leader);
     let opened = members.into_iter().map(async |member| {
         Ok(Node {
             address: member.address.clone(),
-            leads: member.role == Role::Leader,
+            is_leader: member.role == Role::Leader,
             connection: Connection::open(&member.endpoint(), password).await?,
         })
     });
     Ok(join_all(opened).await)
 }
 
-async fn get(args: &ConfigGet) -> Outcome {
+async fn get(args: &ConfigGet) -> CliResult {
     let opened = open(&args.target).await?.into_iter();
     let mut nodes: Vec<Node> =
-        opened.filter_map(|node| node.inspect_err(|failure| tell(failure)).ok()).collect();
+        opened.filter_map(|node| node.inspect_err(|failure| eprint_line(failure)).ok()).collect();
     let patterns: Vec<&str> = args.names.iter().map(String::as_str).collect();
     let mut found: BTreeMap<String, BTreeMap<String, Vec<Address>>> = BTreeMap::new();
     for node in &mut nodes {
@@ -102,25 +102,25 @@ async fn get(args: &ConfigGet) -> Outcome {
             let each = values.into_iter().map(|(value, on)| json!({ "value": value, "nodes": on }));
             (name, each.collect::<Vec<_>>())
         };
-        say(json!(found.into_iter().map(values).collect::<BTreeMap<_, _>>()));
+        print_line(json!(found.into_iter().map(values).collect::<BTreeMap<_, _>>()));
         return Ok(());
     }
     let all = nodes.len();
     let rows = found.into_iter().flat_map(|(name, values)| {
-        values.into_iter().map(move |(value, on)| vec![name.clone(), value, whom(&on, all)])
+        values.into_iter().map(move |(value, on)| vec![name.clone(), value, format_nodes(&on, all)])
     });
-    show(layout(&["directive", "value", "nodes"], &rows.collect::<Vec<_>>(), &[]));
+    print_text(format_table(&["directive", "value", "nodes"], &rows.collect::<Vec<_>>(), &[]));
     Ok(())
 }
 
-fn whom(nodes: &[Address], all: usize) -> String {
+fn format_nodes(nodes: &[Address], all: usize) -> String {
     if nodes.len() == all {
         return "all".into();
     }
     nodes.iter().map(Address::to_string).collect::<Vec<_>>().join(", ")
 }
 
-async fn set(args: &ConfigSet) -> Outcome {
+async fn set(args: &ConfigSet) -> CliResult {
     let pairs = pairs(&args.words)?;
     let is_secret = |name: &str| lookup(name).is_some_and(|directive| directive.sensitive);
     let secrets = pairs.iter().filter(|(name, _)| is_secret(name)).map(|(_, value)| *value);
@@ -135,24 +135,24 @@ async fn set(args: &ConfigSet) -> Outcome {
     let is_replicated =
         !args.rewrite && names.iter().all(|name| name.eq_ignore_ascii_case("requirepass"));
     if is_replicated && opened.iter().any(Result::is_ok) {
-        opened.retain(|node| node.as_ref().inspect_err(|failure| tell(failure)).is_ok());
+        opened.retain(|node| node.as_ref().inspect_err(|failure| eprint_line(failure)).is_ok());
     }
-    let mut nodes = opened.into_iter().collect::<Outcome<Vec<Node>>>()?;
+    let mut nodes = opened.into_iter().collect::<CliResult<Vec<Node>>>()?;
     let mut before = Vec::new();
     for node in &mut nodes {
         before.push(node.values(&names).await?);
     }
-    let count = counted(nodes.len() as u64, "node");
-    let told: Vec<String> = shown.iter().map(|(name, value)| format!("{name} {value}")).collect();
-    let told = told.join(", ");
+    let count = pluralize(nodes.len() as u64, "node");
+    let settings: Vec<String> = shown.iter().map(|(name, value)| format!("{name} {value}")).collect();
+    let settings = settings.join(", ");
     if args.consent.dry_run {
-        say(format_args!("would set {told} on {count}"));
+        print_line(format_args!("would set {settings} on {count}"));
         return Ok(());
     }
-    confirm(&format!("Set {told} on {count}?"), args.consent.yes)?;
+    confirm(&format!("Set {settings} on {count}?"), args.consent.yes)?;
     for at in 0..nodes.len() {
         if let Err(failure) = nodes[at].set(&pairs).await {
-            return Err(take_back(&mut nodes[..at], &before, failure).await);
+            return Err(roll_back(&mut nodes[..at], &before, failure).await);
         }
     }
     if args.rewrite {
@@ -161,21 +161,21 @@ async fn set(args: &ConfigSet) -> Outcome {
     if args.target.output.json {
         let set: BTreeMap<_, _> = shown.into_iter().collect();
         let nodes: Vec<_> = nodes.iter().map(|node| &node.address).collect();
-        say(json!({ "set": set, "nodes": nodes, "rewritten": args.rewrite }));
+        print_line(json!({ "set": set, "nodes": nodes, "rewritten": args.rewrite }));
     } else {
-        say(format_args!("{told} is set on {count}"));
+        print_line(format_args!("{settings} is set on {count}"));
     }
     Ok(())
 }
 
 /// Splits the arguments into name-value pairs. Rejects unknown and per-node directives.
-fn pairs(words: &[String]) -> Outcome<Vec<(&str, &str)>> {
+fn pairs(words: &[String]) -> CliResult<Vec<(&str, &str)>> {
     let (pairs, []) = words.as_chunks::<2>() else {
         return Err(Failure::refused(
             "each directive needs exactly one value; quote values that contain spaces",
         ));
     };
-    let own = |(name, _): &&(&str, &str)| lookup(name).is_some_and(|known| known.is_nodes_own);
+    let own = |(name, _): &&(&str, &str)| lookup(name).is_some_and(|known| known.is_node_local);
     let pairs: Vec<_> = pairs.iter().map(|[name, value]| (name.as_str(), value.as_str())).collect();
     if let Some((name, _)) = pairs.iter().find(own) {
         return Err(Failure::refused(format!(
@@ -195,25 +195,25 @@ fn unknown(name: &str) -> Failure {
 }
 
 /// Restores the previous values on the nodes already changed, and returns the error to report.
-async fn take_back(changed: &mut [Node], before: &[Values], why: Failure) -> Failure {
+async fn roll_back(changed: &mut [Node], before: &[Values], cause: Failure) -> Failure {
     for (node, before) in changed.iter_mut().zip(before) {
         let pairs: Vec<_> =
             before.iter().map(|(name, value)| (name.as_str(), value.as_str())).collect();
         if let Err(failure) = node.set(&pairs).await {
             return Failure::unfinished(format!(
-                "{why}; rollback failed, so {} keeps the new values: {failure}",
+                "{cause}; rollback failed, so {} keeps the new values: {failure}",
                 node.address
             ));
         }
     }
-    Failure::refused(format!("{why}; the change was rolled back on all nodes"))
+    Failure::refused(format!("{cause}; the change was rolled back on all nodes"))
 }
 
 /// Runs `CONFIG REWRITE` on each node. Nodes of one process share a file, so this is sequential.
-async fn rewrite(nodes: &mut [Node]) -> Outcome {
+async fn rewrite(nodes: &mut [Node]) -> CliResult {
     for node in nodes {
         let command = ["CONFIG", "REWRITE"];
-        if let Some(text) = node.connection.ask(&command).await?.as_error() {
+        if let Some(text) = node.connection.call_raw(&command).await?.as_error() {
             return Err(Failure::unfinished(format!(
                 "set on all nodes, but {} could not rewrite its configuration file: {text}",
                 node.address

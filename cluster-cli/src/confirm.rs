@@ -3,20 +3,20 @@
 use std::io::{BufRead, IsTerminal};
 
 use crate::{
-    failure::{Failure, Outcome},
-    output::tell,
+    failure::{Failure, CliResult},
+    output::eprint_line,
 };
 
 /// Succeeds if `yes` is set or the user types "yes". Fails on any other answer, or if standard
 /// input is not a terminal.
-pub fn confirm(question: &str, yes: bool) -> Outcome {
+pub fn confirm(question: &str, yes: bool) -> CliResult {
     if yes {
         return Ok(());
     }
     if !std::io::stdin().is_terminal() {
         return Err(Failure::refused("standard input is not a terminal; add --yes to confirm"));
     }
-    tell(format_args!("{question} Type yes to confirm."));
+    eprint_line(format_args!("{question} Type yes to confirm."));
     let mut answer = String::new();
     let read = std::io::stdin().lock().read_line(&mut answer);
     if read.is_ok() && answer.trim() == "yes" {

@@ -23,20 +23,20 @@ use crate::{
     client::Client,
     confirm::confirm,
     endpoint::Endpoint,
-    failure::{Code, Failure, Outcome},
+    failure::{Code, Failure, CliResult},
     hosts,
-    membership::join::{Home, deliver_plan},
-    output::{say, show, tell},
+    membership::join::{JoinTarget, deliver_plan},
+    output::{print_line, print_text, eprint_line},
     plan::{self, random_bytes},
     progress::Progress,
-    recruit::{Found, Recruit, ask_all, inspect},
-    survey,
-    table::counted,
-    wire::{Connection, Read},
+    candidate::{InitialState, NewNode, inspect_all, inspect},
+    diagnostics,
+    table::pluralize,
+    connection::{Connection, ReplyExt},
 };
 
 /// Allows for the node to finish its in-flight writes first.
-const TAKES_A_PLAN_WITHIN: Duration = Duration::from_secs(15);
+const FORM_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// When the cluster was formed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -47,16 +47,16 @@ pub enum Formed {
     Already,
 }
 
-pub async fn run(args: &Create) -> Outcome {
+pub async fn run(args: &Create) -> CliResult {
     let password = args.access.password.as_deref();
     let mut progress = Progress::new(args.output.json);
-    progress.step(format!("checking {}", counted(args.nodes.len() as u64, "node")));
-    let nodes = hosts::whole(&args.nodes, password).await?;
+    progress.step(format!("checking {}", pluralize(args.nodes.len() as u64, "node")));
+    let nodes = hosts::expand(&args.nodes, password).await?;
     let (found, nodes) = inspect(&nodes, password).await?;
     progress.finish();
     let Some(candidates) = found.candidates(args.replicas)? else {
-        if let Found::Partial { member, .. } = &found {
-            tell(format_args!(
+        if let InitialState::Partial { member, .. } = &found {
+            eprint_line(format_args!(
                 "{member} has a plan for a cluster of these nodes, but some of them have not \
                  received it"
             ));
@@ -69,7 +69,7 @@ pub async fn run(args: &Create) -> Outcome {
             let deadline = Instant::now() + args.timeout;
             wait_until_healthy(&nodes, password, deadline, &mut progress).await?;
             progress.finish();
-            announce(args, Formed::Now, None);
+            print_result(args, Formed::Now, None);
             return Ok(());
         }
         if !args.consent.dry_run {
@@ -79,29 +79,29 @@ pub async fn run(args: &Create) -> Outcome {
                 .await?;
             progress.finish();
         }
-        announce(args, Formed::Already, None);
+        print_result(args, Formed::Already, None);
         return Ok(());
     };
-    let plan = plan::draw(candidates, args.replicas)?;
+    let plan = plan::build(candidates, args.replicas)?;
     if args.consent.dry_run {
         if args.output.json {
-            say(plan.without_secret().to_json());
+            print_line(plan.without_secret().to_json());
         } else {
-            show(plan::describe(&plan));
+            print_text(plan::describe(&plan));
         }
         return Ok(());
     }
     if !args.output.json {
-        tell(plan::describe(&plan).trim_end());
+        eprint_line(plan::describe(&plan).trim_end());
         for warning in plan::warnings(&plan) {
-            tell(format_args!("note: {warning}"));
+            eprint_line(format_args!("note: {warning}"));
         }
     }
     confirm("Form this cluster?", args.consent.yes)?;
     let mut progress = Progress::new(args.output.json);
-    carry_out(&plan, &nodes, password, args.timeout, &mut progress).await?;
+    execute_plan(&plan, &nodes, password, args.timeout, &mut progress).await?;
     progress.finish();
-    announce(args, Formed::Now, Some(&plan));
+    print_result(args, Formed::Now, Some(&plan));
     Ok(())
 }
 
@@ -112,7 +112,7 @@ pub async fn form(
     password: Option<&str>,
     timeout: Duration,
     progress: &mut Progress,
-) -> Outcome<Formed> {
+) -> CliResult<Formed> {
     let (found, nodes) = inspect(nodes, password).await?;
     let Some(candidates) = found.candidates(replicas)? else {
         resume(&found, password).await?;
@@ -120,64 +120,64 @@ pub async fn form(
         wait_until_healthy(&nodes, password, Instant::now() + timeout, progress).await?;
         return Ok(Formed::Already);
     };
-    let plan = plan::draw(candidates, replicas)?;
-    carry_out(&plan, &nodes, password, timeout, progress).await?;
+    let plan = plan::build(candidates, replicas)?;
+    execute_plan(&plan, &nodes, password, timeout, progress).await?;
     Ok(Formed::Now)
 }
 
 /// Passes the plan from a node that has it to those that do not.
-async fn resume(found: &Found, password: Option<&str>) -> Outcome {
-    let Found::Partial { view, member, missing } = found else { return Ok(()) };
+async fn resume(found: &InitialState, password: Option<&str>) -> CliResult {
+    let InitialState::Partial { view, member, missing } = found else { return Ok(()) };
     let mut client = Client::open(member, password).await?;
     for node in missing {
-        let home = view.home_of(&node.id()).expect("the plan has exactly the named nodes");
-        deliver_plan(&mut client, node, Home::Shard(&view.shards[home].id)).await?;
+        let home = view.shard_index_of(&node.id()).expect("the plan has exactly the named nodes");
+        deliver_plan(&mut client, node, JoinTarget::Shard(&view.shards[home].id)).await?;
     }
     Ok(())
 }
 
 /// Gives the first node the current bus addresses of the others, in case they have all changed since the
 /// cluster was formed. The nodes learn the remaining addresses from each other.
-async fn reconnect(nodes: &[Endpoint], password: Option<&str>) -> Outcome {
-    let recruits = ask_all(nodes, password).await?;
+async fn reconnect(nodes: &[Endpoint], password: Option<&str>) -> CliResult {
+    let recruits = inspect_all(nodes, password).await?;
     let mut first = Connection::open(&nodes[0], password).await?;
-    for Recruit { candidate, .. } in &recruits[1..] {
-        let (port, bus_port) = (candidate.place.port, candidate.place.bus_port);
+    for NewNode { candidate, .. } in &recruits[1..] {
+        let (port, bus_port) = (candidate.address.port, candidate.address.bus_port);
         let (port, bus_port) = (port.to_string(), bus_port.to_string());
         // A failure is reported by the health check that follows.
-        let _ = first.call(&["CLUSTER", "MEET", &candidate.place.host, &port, &bus_port]).await;
+        let _ = first.call(&["CLUSTER", "MEET", &candidate.address.host, &port, &bus_port]).await;
     }
     Ok(())
 }
 
-fn announce(args: &Create, formed: Formed, plan: Option<&Plan>) {
+fn print_result(args: &Create, formed: Formed, plan: Option<&Plan>) {
     let first = &args.nodes[0];
     if args.output.json {
         let cluster_id = plan.map(|plan| &plan.cluster_id);
-        say(json!({ "formed": formed == Formed::Now, "cluster_id": cluster_id }));
+        print_line(json!({ "formed": formed == Formed::Now, "cluster_id": cluster_id }));
     } else {
         match formed {
-            Formed::Now => say(format_args!("formed; to inspect the cluster, run: cluster-cli status {first}")),
+            Formed::Now => print_line(format_args!("formed; to inspect the cluster, run: cluster-cli status {first}")),
             Formed::Already => {
-                say("these nodes already form one cluster; nothing was changed");
+                print_line("these nodes already form one cluster; nothing was changed");
             }
         }
     }
 }
 
-async fn carry_out(
+async fn execute_plan(
     plan: &Plan,
     nodes: &[Endpoint],
     password: Option<&str>,
     timeout: Duration,
     progress: &mut Progress,
-) -> Outcome {
+) -> CliResult {
     let deadline = Instant::now() + timeout;
-    progress.step(format!("sending the plan to {}", counted(nodes.len() as u64, "node")));
+    progress.step(format!("sending the plan to {}", pluralize(nodes.len() as u64, "node")));
     let mut waiting: Vec<&Endpoint> = nodes.iter().collect();
     let mut backoff = crate::retry::backoff();
     loop {
-        let attempts = waiting.iter().map(|node| hand_over(node, password, plan));
+        let attempts = waiting.iter().map(|node| send_plan(node, password, plan));
         let results = join_all(attempts).await;
         let failed: Vec<(&Endpoint, Failure)> = waiting
             .iter()
@@ -185,8 +185,8 @@ async fn carry_out(
             .filter_map(|(node, result)| Some((*node, result.err()?)))
             .collect();
         let Some((node, failure)) = failed.first() else { break };
-        let hopeless = failed.iter().any(|(_, failure)| failure.code == Code::Refused);
-        if hopeless || Instant::now() >= deadline {
+        let is_permanent = failed.iter().any(|(_, failure)| failure.code == Code::Refused);
+        if is_permanent || Instant::now() >= deadline {
             return Err(Failure::unfinished(format!(
                 "{} of {} nodes did not accept the plan, starting with {node} ({failure}); \
                  run the command again",
@@ -201,22 +201,22 @@ async fn carry_out(
 }
 
 /// Sends the plan to a node, encrypted with that node's key to protect the cluster secret.
-async fn hand_over(node: &Endpoint, password: Option<&str>, plan: &Plan) -> Outcome {
+async fn send_plan(node: &Endpoint, password: Option<&str>, plan: &Plan) -> CliResult {
     let mut connection = Connection::open(node, password).await?;
-    let key = ask_for_key(&mut connection).await?;
+    let key = fetch_plan_key(&mut connection).await?;
     let sealed = plan.sealed(&key, random_bytes()?);
     let sealed = sealed.ok_or_else(|| Failure::refused(format!("{node} returned an invalid plan key: {key}")))?;
-    take(&mut connection, &sealed).await
+    send_sealed_plan(&mut connection, &sealed).await
 }
 
 /// Fetches the public key with which a node's plan must be sealed.
-pub async fn ask_for_key(node: &mut Connection) -> Outcome<String> {
+pub async fn fetch_plan_key(node: &mut Connection) -> CliResult<String> {
     Ok(node.call(&["CLUSTER", "PLANKEY"]).await?.text().unwrap_or_default())
 }
 
 /// Sends a sealed plan to an empty node with `CLUSTER FORM`.
-pub async fn take(node: &mut Connection, sealed: &str) -> Outcome {
-    node.call_patiently(&["CLUSTER", "FORM", sealed], TAKES_A_PLAN_WITHIN).await.map(drop)
+pub async fn send_sealed_plan(node: &mut Connection, sealed: &str) -> CliResult {
+    node.call_with_timeout(&["CLUSTER", "FORM", sealed], FORM_TIMEOUT).await.map(drop)
 }
 
 /// Waits until `check` would succeed.
@@ -225,14 +225,14 @@ async fn wait_until_healthy(
     password: Option<&str>,
     deadline: Instant,
     progress: &mut Progress,
-) -> Outcome {
+) -> CliResult {
     let mut backoff = crate::retry::backoff();
     loop {
-        let missing = match survey::take(&nodes[0], password).await {
-            Ok(survey) if survey.answers.len() < nodes.len() => {
-                format!("{} of {} nodes have joined", survey.answers.len(), nodes.len())
+        let missing = match diagnostics::collect(&nodes[0], password).await {
+            Ok(status) if status.nodes.len() < nodes.len() => {
+                format!("{} of {} nodes have joined", status.nodes.len(), nodes.len())
             }
-            Ok(survey) => match require_healthy(&survey) {
+            Ok(status) => match require_healthy(&status) {
                 Ok(()) => return Ok(()),
                 Err(problems) => problems.to_string(),
             },

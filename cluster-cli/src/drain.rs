@@ -9,24 +9,24 @@ use crate::{
     args::Drain,
     confirm::confirm,
     endpoint::Endpoint,
-    failure::{Failure, Outcome},
-    output::say,
+    failure::{Failure, CliResult},
+    output::print_line,
     progress::Progress,
-    survey::report,
-    wire::Connection,
+    diagnostics::fetch_report,
+    connection::Connection,
 };
 
-const POLL_EVERY: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Drains or undrains the nodes one at a time.
-pub async fn run(args: &Drain) -> Outcome {
+pub async fn run(args: &Drain) -> CliResult {
     for node in &args.nodes {
         drain(node, args).await?;
     }
     Ok(())
 }
 
-async fn drain(node: &Endpoint, args: &Drain) -> Outcome {
+async fn drain(node: &Endpoint, args: &Drain) -> CliResult {
     let password = args.access.password.as_deref();
     let (verb, question) = if args.undo {
         ("UNDRAIN", format!("Allow {node} to become a leader again?"))
@@ -35,24 +35,24 @@ async fn drain(node: &Endpoint, args: &Drain) -> Outcome {
     };
     if args.consent.dry_run {
         if args.output.json {
-            say(json!({ "node": node, "would_drain": !args.undo }));
+            print_line(json!({ "node": node, "would_drain": !args.undo }));
         } else {
-            say(format_args!("would ask: {question}"));
+            print_line(format_args!("would ask: {question}"));
         }
         return Ok(());
     }
     confirm(&question, args.consent.yes)?;
     let mut connection = Connection::open(node, password).await?;
-    connection.call_patiently(&["CLUSTER", verb], args.timeout).await?;
+    connection.call_with_timeout(&["CLUSTER", verb], args.timeout).await?;
     if !args.undo {
         wait_until_follower(&connection.endpoint(), args).await?;
     }
     if args.output.json {
-        say(json!({ "node": node, "drained": !args.undo }));
+        print_line(json!({ "node": node, "drained": !args.undo }));
     } else if args.undo {
-        say(format_args!("{node} is no longer drained"));
+        print_line(format_args!("{node} is no longer drained"));
     } else {
-        say(format_args!(
+        print_line(format_args!(
             "{node} is drained and will not become a leader until it is undrained or \
              restarted"
         ));
@@ -60,11 +60,11 @@ async fn drain(node: &Endpoint, args: &Drain) -> Outcome {
     Ok(())
 }
 
-async fn wait_until_follower(node: &Endpoint, args: &Drain) -> Outcome {
+async fn wait_until_follower(node: &Endpoint, args: &Drain) -> CliResult {
     let deadline = Instant::now() + args.timeout;
     let mut progress = Progress::new(args.output.json);
     loop {
-        let now = report(node, args.access.password.as_deref()).await?;
+        let now = fetch_report(node, args.access.password.as_deref()).await?;
         let health = now.health.map_err(|error| {
             Failure::unfinished(format!("cannot verify that {node} has stopped leading: {error}"))
         })?;
@@ -82,6 +82,6 @@ async fn wait_until_follower(node: &Endpoint, args: &Drain) -> Outcome {
             )));
         }
         progress.step(format!("waiting for {node} to transfer leadership"));
-        sleep(POLL_EVERY).await;
+        sleep(POLL_INTERVAL).await;
     }
 }

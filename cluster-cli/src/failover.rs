@@ -11,19 +11,19 @@ use crate::{
     args::Failover,
     confirm::confirm,
     endpoint::Endpoint,
-    failure::{Failure, Outcome},
-    output::say,
+    failure::{Failure, CliResult},
+    output::print_line,
     progress::Progress,
-    survey::{Report, report},
-    view::{Shard, slot_ranges},
-    wire::Connection,
+    diagnostics::{NodeReport, fetch_report},
+    view::{Shard, format_slots},
+    connection::Connection,
 };
 
-const POLL_EVERY: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-pub async fn run(args: &Failover) -> Outcome {
+pub async fn run(args: &Failover) -> CliResult {
     let password = args.access.password.as_deref();
-    let before = report(&args.node, password).await?;
+    let before = fetch_report(&args.node, password).await?;
     let target = Endpoint::member(args.node.address().clone(), before.identity());
     let shard = shard_of(&before, &args.node)?;
     let old_leader = shard.leader().map(|leader| leader.address.clone());
@@ -33,14 +33,14 @@ pub async fn run(args: &Failover) -> Outcome {
             args.node
         )));
     }
-    let slots = slot_ranges(&shard.slots);
+    let slots = format_slots(&shard.slots);
     let from = old_leader.as_ref().map_or("(no leader)".into(), Address::to_string);
     if args.consent.dry_run {
         if args.output.json {
-            say(json!({ "would_lead": args.node, "leader": old_leader, "slots": shard.slots }));
+            print_line(json!({ "would_lead": args.node, "leader": old_leader, "slots": shard.slots }));
             return Ok(());
         }
-        say(format_args!(
+        print_line(format_args!(
             "would transfer leadership of slots {slots} from {from} to {}",
             args.node
         ));
@@ -53,21 +53,21 @@ pub async fn run(args: &Failover) -> Outcome {
     let mut progress = Progress::new(args.output.json);
     progress.step(format!("transferring leadership of slots {slots} to {}", args.node));
     let mut node = Connection::open(&target, password).await?;
-    node.call_patiently(&["CLUSTER", "FAILOVER"], args.timeout).await?;
+    node.call_with_timeout(&["CLUSTER", "FAILOVER"], args.timeout).await?;
     wait_until_leader(&target, args).await?;
     progress.finish();
     if args.output.json {
-        say(json!({ "leader": args.node, "was": old_leader, "slots": shard.slots }));
+        print_line(json!({ "leader": args.node, "was": old_leader, "slots": shard.slots }));
     } else {
-        say(format_args!("{} is now the leader for slots {slots}", args.node));
+        print_line(format_args!("{} is now the leader for slots {slots}", args.node));
     }
     Ok(())
 }
 
-async fn wait_until_leader(target: &Endpoint, args: &Failover) -> Outcome {
+async fn wait_until_leader(target: &Endpoint, args: &Failover) -> CliResult {
     let deadline = Instant::now() + args.timeout;
     loop {
-        let now = report(target, args.access.password.as_deref()).await?;
+        let now = fetch_report(target, args.access.password.as_deref()).await?;
         if now.health.is_ok_and(|health| health.shard.probe.is_some()) {
             return Ok(());
         }
@@ -79,11 +79,11 @@ async fn wait_until_leader(target: &Endpoint, args: &Failover) -> Outcome {
                 args.node
             )));
         }
-        sleep(POLL_EVERY).await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 
-fn shard_of<'a>(report: &'a Report, node: &Address) -> Outcome<&'a Shard> {
+fn shard_of<'a>(report: &'a NodeReport, node: &Address) -> CliResult<&'a Shard> {
     let holds_it = |shard: &&Shard| shard.members.iter().any(|member| member.id == report.id);
     let found = report.view.shards.iter().find(holds_it);
     found.ok_or_else(|| {

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use quoris_survey::Unreadable;
+use quoris_survey::MalformedReply;
 
 /// The exit codes listed in `cluster-cli --help`. Code 2 is clap's usage error.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -59,8 +59,8 @@ impl Failure {
     }
 }
 
-impl From<Unreadable> for Failure {
-    fn from(reply: Unreadable) -> Self {
+impl From<MalformedReply> for Failure {
+    fn from(reply: MalformedReply) -> Self {
         Self::refused(reply.to_string())
     }
 }
@@ -71,4 +71,4 @@ impl fmt::Display for Failure {
     }
 }
 
-pub type Outcome<T = ()> = Result<T, Failure>;
+pub type CliResult<T = ()> = Result<T, Failure>;

@@ -7,24 +7,24 @@
 use futures::future::try_join_all;
 
 use crate::{
-    address::Address, endpoint::Endpoint, failure::Outcome, recruit::while_restarting,
-    survey::fields, wire::Connection,
+    address::Address, endpoint::Endpoint, failure::CliResult, candidate::while_restarting,
+    diagnostics::parse_info, connection::Connection,
 };
 
 /// Returns the named nodes, each followed by the other nodes of its process that were not named.
-pub async fn whole(named: &[Endpoint], password: Option<&str>) -> Outcome<Vec<Endpoint>> {
-    let neighbours = try_join_all(
-        named.iter().map(|node| while_restarting(async move || ask(node, password).await)),
+pub async fn expand(named: &[Endpoint], password: Option<&str>) -> CliResult<Vec<Endpoint>> {
+    let siblings = try_join_all(
+        named.iter().map(|node| while_restarting(async move || query_siblings(node, password).await)),
     )
     .await?;
     let named: Vec<Address> = named.iter().map(|node| node.address().clone()).collect();
-    Ok(line_up(&named, neighbours).into_iter().map(Endpoint::seed).collect())
+    Ok(merge_siblings(&named, siblings).into_iter().map(Endpoint::seed).collect())
 }
 
-fn line_up(named: &[Address], neighbours: Vec<Vec<Address>>) -> Vec<Address> {
+fn merge_siblings(named: &[Address], siblings: Vec<Vec<Address>>) -> Vec<Address> {
     let mut all = Vec::new();
-    for (node, neighbours) in named.iter().zip(neighbours) {
-        let unnamed: Vec<_> = neighbours
+    for (node, siblings) in named.iter().zip(siblings) {
+        let unnamed: Vec<_> = siblings
             .into_iter()
             .filter(|other| !named.contains(other) && !all.contains(other))
             .collect();
@@ -36,19 +36,19 @@ fn line_up(named: &[Address], neighbours: Vec<Vec<Address>>) -> Vec<Address> {
 }
 
 /// Returns the addresses of the other nodes in this node's process.
-async fn ask(node: &Endpoint, password: Option<&str>) -> Outcome<Vec<Address>> {
+async fn query_siblings(node: &Endpoint, password: Option<&str>) -> CliResult<Vec<Address>> {
     let mut connection = Connection::open(node, password).await?;
-    let info = fields(&connection.call(&["INFO", "server"]).await?);
+    let info = parse_info(&connection.call(&["INFO", "server"]).await?);
     let number = |text: &str| text.parse::<u16>().ok();
     let own = info.get("tcp_port").and_then(|port| number(port));
     let ports = info.get("quoris_host_ports").and_then(|ports| ports.split_once('-'));
-    let row = ports.and_then(|(first, last)| Some((number(first)?, number(last)?)));
-    Ok(row.zip(own).map_or_else(Vec::new, |(row, own)| neighbours(node, own, row)))
+    let range = ports.and_then(|(first, last)| Some((number(first)?, number(last)?)));
+    Ok(range.zip(own).map_or_else(Vec::new, |(range, own)| sibling_addresses(node, own, range)))
 }
 
 /// Maps the other ports of a range to addresses, given the address of the node that listens on
 /// `own`.
-fn neighbours(node: &Address, own: u16, (first, last): (u16, u16)) -> Vec<Address> {
+fn sibling_addresses(node: &Address, own: u16, (first, last): (u16, u16)) -> Vec<Address> {
     let others = (first..=last).filter(|port| *port != own);
     let shift = i32::from(node.port) - i32::from(own);
     let reached = others.filter_map(|port| u16::try_from(i32::from(port) + shift).ok());
@@ -64,17 +64,17 @@ mod tests {
     }
 
     #[test]
-    fn neighbours_are_as_far_away_as_their_ports() {
+    fn siblings_use_same_port_offset() {
         let node = &at(&[7001])[0];
-        assert_eq!(neighbours(node, 7001, (7000, 7002)), at(&[7000, 7002]));
-        assert_eq!(neighbours(node, 6380, (6379, 6381)), at(&[7000, 7002]), "published ports");
-        assert!(neighbours(&at(&[65535])[0], 6379, (6379, 6380)).is_empty());
+        assert_eq!(sibling_addresses(node, 7001, (7000, 7002)), at(&[7000, 7002]));
+        assert_eq!(sibling_addresses(node, 6380, (6379, 6381)), at(&[7000, 7002]), "published ports");
+        assert!(sibling_addresses(&at(&[65535])[0], 6379, (6379, 6380)).is_empty());
     }
 
     #[test]
-    fn nodes_that_were_named_are_not_added_again() {
+    fn named_nodes_are_not_added_twice() {
         let lined_up = |named: &[u16], others: &[&[u16]]| {
-            line_up(&at(named), others.iter().map(|others| at(others)).collect())
+            merge_siblings(&at(named), others.iter().map(|others| at(others)).collect())
         };
         assert_eq!(lined_up(&[1, 11], &[&[2, 3], &[12, 13]]), at(&[1, 2, 3, 11, 12, 13]));
         assert_eq!(lined_up(&[1, 2], &[&[2, 3], &[1, 3]]), at(&[1, 3, 2]));

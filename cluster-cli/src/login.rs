@@ -8,7 +8,7 @@ use crate::args::Side;
 static USER: OnceLock<String> = OnceLock::new();
 
 /// Sets the ACL user for all later connections to Quoris nodes.
-pub fn begin(user: Option<&str>) {
+pub fn set_user(user: Option<&str>) {
     if let Some(user) = user {
         USER.set(user.to_owned()).expect("the command line is read once");
     }
@@ -16,22 +16,22 @@ pub fn begin(user: Option<&str>) {
 
 /// A user and its password.
 #[derive(Clone, Debug)]
-pub struct Login {
+pub struct Credentials {
     /// Whether the credentials are for the Quoris cluster or the external server.
     pub side: Side,
     user: Option<String>,
     password: Option<String>,
 }
 
-impl Login {
+impl Credentials {
     /// Returns the credentials for Quoris nodes.
-    pub fn own(password: Option<&str>) -> Login {
-        Login { side: Side::Cluster, ..Login::new(USER.get().map(String::as_str), password) }
+    pub fn for_cluster(password: Option<&str>) -> Credentials {
+        Credentials { side: Side::Cluster, ..Credentials::new(USER.get().map(String::as_str), password) }
     }
 
     /// Returns credentials for an external Redis or Valkey server.
-    pub fn new(user: Option<&str>, password: Option<&str>) -> Login {
-        Login {
+    pub fn new(user: Option<&str>, password: Option<&str>) -> Credentials {
+        Credentials {
             side: Side::Old,
             user: user.map(str::to_owned),
             password: password.map(str::to_owned),
@@ -43,7 +43,7 @@ impl Login {
     }
 
     /// Returns the `AUTH` command to send after connecting, if one is needed.
-    pub fn words(&self) -> Option<Vec<&str>> {
+    pub fn auth_command(&self) -> Option<Vec<&str>> {
         command(self.user.as_deref(), self.password.as_deref())
     }
 }
@@ -62,7 +62,7 @@ mod tests {
     use super::command;
 
     #[test]
-    fn a_user_is_named_only_if_it_is_another_one() {
+    fn auth_includes_user_only_if_given() {
         assert_eq!(command(None, None), None);
         assert_eq!(command(None, Some("pw")), Some(vec!["AUTH", "pw"]));
         assert_eq!(command(Some("al"), Some("pw")), Some(vec!["AUTH", "al", "pw"]));

@@ -29,13 +29,13 @@ mod naming;
 mod operate;
 mod output;
 mod ownership;
-mod pages;
-mod past;
+mod man_pages;
+mod pitr;
 mod ping;
 mod plan;
 mod program;
 mod progress;
-mod recruit;
+mod candidate;
 mod repair;
 mod reshard;
 mod restore;
@@ -45,10 +45,10 @@ mod selection;
 mod slot_map;
 mod status;
 mod stop;
-mod survey;
+mod diagnostics;
 mod tls;
 mod top;
-mod wire;
+mod connection;
 mod writer;
 
 use std::process::ExitCode;
@@ -59,8 +59,8 @@ use rustix::fs::Mode;
 
 use crate::{
     args::{Cli, Command},
-    failure::Outcome,
-    output::tell,
+    failure::CliResult,
+    output::eprint_line,
 };
 
 fn main() -> ExitCode {
@@ -69,22 +69,22 @@ fn main() -> ExitCode {
         // Backups, repaired data directories and temporary dumps all hold data.
         rustix::process::umask(Mode::RWXG | Mode::RWXO);
     }
-    login::begin(cli.user.as_deref());
+    login::set_user(cli.user.as_deref());
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
         .expect("failed to create the Tokio runtime");
-    let outcome = tls::begin(&cli.tls).and_then(|()| runtime.block_on(run(&cli.command)));
+    let outcome = tls::init(&cli.tls).and_then(|()| runtime.block_on(run(&cli.command)));
     match outcome {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => {
-            tell(format_args!("cluster-cli: {failure}"));
+            eprint_line(format_args!("cluster-cli: {failure}"));
             ExitCode::from(failure.code as u8)
         }
     }
 }
 
-async fn run(command: &Command) -> Outcome {
+async fn run(command: &Command) -> CliResult {
     match command {
         Command::Create(args) => create::run(args).await,
         Command::Status(args) => status::run(args).await,
@@ -107,15 +107,15 @@ async fn run(command: &Command) -> Outcome {
         Command::Restore(args) => restore::run(args).await,
         Command::Import(args) => import::import(args).await,
         Command::Export(args) => import::export(args).await,
-        Command::Compare(args) => import::shadow::run(args).await,
+        Command::Compare(args) => import::compare_command::run(args).await,
         Command::Repair(args) => repair::run(args).await,
         Command::Log { command } => log::run(command).await,
         Command::Ping(args) => ping::run(&args.node, args.access.password.as_deref()).await,
         Command::Demo(args) => demo::run(args).await,
         Command::Completions { shell } => {
-            pages::completions(*shell);
+            man_pages::completions(*shell);
             Ok(())
         }
-        Command::Man { dir } => pages::man(dir.as_deref()),
+        Command::Man { dir } => man_pages::man(dir.as_deref()),
     }
 }

@@ -12,7 +12,7 @@ use crc::{CRC_64_REDIS, Crc, Table};
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    failure::{Failure, Outcome},
+    failure::{Failure, CliResult},
     view::SLOT_COUNT,
 };
 
@@ -28,7 +28,7 @@ pub const FORMAT: u32 = 2;
 pub static CRC64: Crc<u64, Table<16>> = Crc::<u64, Table<16>>::new(&CRC_64_REDIS);
 
 const CHECKSUM_BYTES: u64 = 8;
-const PIECE_BYTES: usize = 1 << 20;
+const CHUNK_BYTES: usize = 1 << 20;
 
 /// The contents of `manifest.json`.
 #[derive(Debug, Deserialize, Serialize)]
@@ -74,29 +74,29 @@ impl Manifest {
     }
 
     /// Reads the manifest of a directory.
-    pub fn read(dir: &Path) -> Outcome<Self> {
+    pub fn read(dir: &Path) -> CliResult<Self> {
         let path = dir.join(NAME);
         let bytes = fs::read(&path).map_err(|error| {
             let path = path.display();
             Failure::refused(format!("{path}: {error}; only a complete backup has this file"))
         })?;
-        let unfit = |problem: String| {
+        let invalid = |problem: String| {
             Failure::refused(format!("{}: invalid backup manifest: {problem}", path.display()))
         };
         let manifest: Self =
-            serde_json::from_slice(&bytes).map_err(|error| unfit(error.to_string()))?;
+            serde_json::from_slice(&bytes).map_err(|error| invalid(error.to_string()))?;
         if !(1..=FORMAT).contains(&manifest.format) {
-            return Err(unfit(format!("unsupported format {}", manifest.format)));
+            return Err(invalid(format!("unsupported format {}", manifest.format)));
         }
         if let Some(shard) = manifest.shards.iter().find(|shard| shard.file.contains('/')) {
-            return Err(unfit(format!("{} is not a file in the backup directory", shard.file)));
+            return Err(invalid(format!("{} is not a file in the backup directory", shard.file)));
         }
         let mut ranges = manifest.shards.iter().flat_map(|shard| &shard.slots);
         if let Some((first, last)) = ranges.find(|(a, b)| a > b || usize::from(*b) >= SLOT_COUNT) {
-            return Err(unfit(format!("invalid slot range {first}-{last}")));
+            return Err(invalid(format!("invalid slot range {first}-{last}")));
         }
         if manifest.format > 1 && manifest.config_crc64.is_none() {
-            return Err(unfit("config_crc64 is missing".to_owned()));
+            return Err(invalid("config_crc64 is missing".to_owned()));
         }
         Ok(manifest)
     }
@@ -124,29 +124,29 @@ pub fn crc64_hex(bytes: &[u8]) -> String {
 
 /// Verifies an RDB file's trailing checksum and returns the file's length and checksum. A zero
 /// checksum, which Redis writes with `rdbchecksum no`, is accepted.
-pub fn verify(path: &Path) -> Outcome<(u64, u64)> {
+pub fn verify(path: &Path) -> CliResult<(u64, u64)> {
     let unreadable = |error| Failure::refused(format!("{}: {error}", path.display()));
     let mut file = File::open(path).map_err(unreadable)?;
     let len = file.metadata().map_err(unreadable)?.len();
-    let mut left = len.checked_sub(CHECKSUM_BYTES).ok_or_else(|| damaged(path))?;
-    let (mut digest, mut piece) = (CRC64.digest(), vec![0; PIECE_BYTES]);
+    let mut left = len.checked_sub(CHECKSUM_BYTES).ok_or_else(|| checksum_error(path))?;
+    let (mut digest, mut chunk) = (CRC64.digest(), vec![0; CHUNK_BYTES]);
     while left > 0 {
-        let next = left.min(PIECE_BYTES as u64) as usize;
-        file.read_exact(&mut piece[..next]).map_err(unreadable)?;
-        digest.update(&piece[..next]);
+        let next = left.min(CHUNK_BYTES as u64) as usize;
+        file.read_exact(&mut chunk[..next]).map_err(unreadable)?;
+        digest.update(&chunk[..next]);
         left -= next as u64;
     }
     let mut found = [0; CHECKSUM_BYTES as usize];
     file.read_exact(&mut found).map_err(unreadable)?;
     let found = u64::from_le_bytes(found);
     if found != 0 && found != digest.finalize() {
-        return Err(damaged(path));
+        return Err(checksum_error(path));
     }
     Ok((len, found))
 }
 
 /// Returns the error for a checksum mismatch.
-pub fn damaged(path: &Path) -> Failure {
+pub fn checksum_error(path: &Path) -> Failure {
     Failure::refused(format!(
         "{}: the file is damaged: its checksum does not match; use another copy",
         path.display()
@@ -158,7 +158,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_changed_byte_and_a_missing_end_are_noticed() {
+    fn corruption_and_truncation_are_detected() {
         let dir = tempfile::tempdir().expect("a directory");
         let path = dir.path().join("a.rdb");
         let mut bytes = b"REDIS0010\xff".to_vec();
@@ -177,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_manifest_of_this_form_is_read() {
+    fn unsupported_manifest_format_is_rejected() {
         let dir = tempfile::tempdir().expect("a directory");
         assert!(Manifest::read(dir.path()).is_err());
         Manifest::new("c".into(), vec![], b"").write(dir.path()).expect("it can be written");

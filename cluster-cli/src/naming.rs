@@ -1,10 +1,10 @@
 //! Resolves the shard and node names given on the command line.
 
-pub use quoris_survey::naming::{letter, short};
+pub use quoris_survey::naming::{shard_letter, short_id};
 
 use crate::{
     address::Address,
-    failure::{Failure, Outcome},
+    failure::{Failure, CliResult},
     view::{Member, Shard, View},
 };
 
@@ -12,27 +12,27 @@ use crate::{
 const ID_DIGITS_MIN: usize = 4;
 
 /// Looks up shards and nodes by user-supplied names.
-pub trait Named {
+pub trait ResolveName {
     /// Returns the index of the shard identified by its letter, an ID prefix or one of its nodes.
-    fn shard_place(&self, name: &str) -> Outcome<usize>;
+    fn resolve_shard(&self, name: &str) -> CliResult<usize>;
 
     /// Returns the node identified by its address or an ID prefix.
-    fn member_named(&self, name: &str) -> Outcome<&Member>;
+    fn resolve_member(&self, name: &str) -> CliResult<&Member>;
 }
 
-impl Named for View {
-    fn shard_place(&self, name: &str) -> Outcome<usize> {
+impl ResolveName for View {
+    fn resolve_shard(&self, name: &str) -> CliResult<usize> {
         let is_letter = name.chars().count() == 1 && name != "#";
-        let is_named = |(place, shard): &(usize, &Shard)| {
+        let is_named = |(index, shard): &(usize, &Shard)| {
             if is_letter {
-                name.starts_with(letter(*place))
+                name.starts_with(shard_letter(*index))
             } else {
                 is_id(name, &shard.id) || shard.members.iter().any(|member| is_member(name, member))
             }
         };
         let mut found = self.shards.iter().enumerate().filter(is_named);
         match (found.next(), found.next()) {
-            (Some((place, _)), None) => Ok(place),
+            (Some((index, _)), None) => Ok(index),
             (None, _) => Err(Failure::refused(format!(
                 "unknown shard {name:?}; specify one of its nodes, its letter in `cluster-cli \
                  status`, or its ID"
@@ -41,7 +41,7 @@ impl Named for View {
         }
     }
 
-    fn member_named(&self, name: &str) -> Outcome<&Member> {
+    fn resolve_member(&self, name: &str) -> CliResult<&Member> {
         let mut found = self.members().filter(|member| is_member(name, member));
         match (found.next(), found.next()) {
             (Some(member), None) => Ok(member),
@@ -70,25 +70,25 @@ pub fn is_id(name: &str, id: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::survey::fixture::whole;
+    use crate::diagnostics::fixture::healthy_view;
 
     #[test]
-    fn a_shard_has_several_names() {
-        let view = whole();
+    fn shard_resolves_by_letter_node_or_id() {
+        let view = healthy_view();
         let id = view.shards[1].id.clone();
         for name in ["B", "127.0.0.1:7004", &id, &id[..4]] {
-            assert_eq!(view.shard_place(name).expect(name), 1);
+            assert_eq!(view.resolve_shard(name).expect(name), 1);
         }
         for name in ["b", "C", "", "127.0.0.1:7009", &id[..3], "#"] {
-            assert!(view.shard_place(name).is_err(), "{name:?}");
+            assert!(view.resolve_shard(name).is_err(), "{name:?}");
         }
-        assert_eq!([0, 25, 26, 51, 52].map(letter), ['A', 'Z', 'a', 'z', '#']);
+        assert_eq!([0, 25, 26, 51, 52].map(shard_letter), ['A', 'Z', 'a', 'z', '#']);
     }
 
     #[test]
-    fn what_several_ids_begin_with_names_none() {
-        let view = whole();
-        assert!(view.member_named("00000").is_err());
-        assert_eq!(view.member_named("127.0.0.1:7001").expect("it is there").address.port, 7001);
+    fn ambiguous_id_prefix_is_rejected() {
+        let view = healthy_view();
+        assert!(view.resolve_member("00000").is_err());
+        assert_eq!(view.resolve_member("127.0.0.1:7001").expect("it is there").address.port, 7001);
     }
 }

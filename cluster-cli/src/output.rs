@@ -7,22 +7,22 @@ use std::{
 };
 
 /// Writes a line to standard output.
-pub fn say(line: impl Display) {
+pub fn print_line(line: impl Display) {
     let _ = writeln!(io::stdout(), "{line}");
 }
 
 /// Like [`print_line`], but returns the error, for commands that should stop when the reader is
 /// gone.
-pub fn try_say(line: impl Display) -> io::Result<()> {
+pub fn try_print_line(line: impl Display) -> io::Result<()> {
     writeln!(io::stdout(), "{line}")
 }
 
 /// Writes text to standard output without adding a newline, and flushes it.
-pub fn show(text: impl Display) {
+pub fn print_text(text: impl Display) {
     let _ = write!(io::stdout(), "{text}").and_then(|()| io::stdout().flush());
 }
 
 /// Writes a line to standard error.
-pub fn tell(line: impl Display) {
+pub fn eprint_line(line: impl Display) {
     let _ = writeln!(io::stderr(), "{line}");
 }

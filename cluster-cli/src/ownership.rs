@@ -20,7 +20,7 @@ use crate::view::{SLOT_COUNT, SlotRange};
 type Attempt = Rc<str>;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum State {
+enum SlotState {
     Absent,
     /// Served since this time; 0 if it already was in the backup.
     Served(u64),
@@ -34,8 +34,8 @@ enum State {
 
 /// The migration states of one shard, from its backup or first entry up to `index`.
 #[derive(Clone, Debug)]
-pub struct History {
-    slots: Vec<State>,
+pub struct SlotHistory {
+    slots: Vec<SlotState>,
     /// Attempts of which this shard is the target.
     staged: BTreeSet<Attempt>,
     /// Attempts that ended with this shard serving the slots.
@@ -57,15 +57,15 @@ pub struct Source {
     pub index: u64,
 }
 
-impl History {
+impl SlotHistory {
     /// A complete history of a shard that serves `slots` unless a migration state says otherwise.
     pub fn new(slots: &[SlotRange], index: u64) -> Self {
-        let mut states = vec![State::Absent; SLOT_COUNT];
+        let mut states = vec![SlotState::Absent; SLOT_COUNT];
         for (first, last) in slots {
-            states[usize::from(*first)..=usize::from(*last)].fill(State::Served(0));
+            states[usize::from(*first)..=usize::from(*last)].fill(SlotState::Served(0));
         }
         let (staged, served, attempts) = Default::default();
-        History { slots: states, staged, served, attempts, index, is_complete: true }
+        SlotHistory { slots: states, staged, served, attempts, index, is_complete: true }
     }
 
     /// Records the migration states after the entry `index`, given as lines of
@@ -86,15 +86,15 @@ impl History {
                 let (first, last): (usize, usize) = (first.parse().ok()?, last.parse().ok()?);
                 for slot in self.slots.get_mut(first..=last)? {
                     *slot = match (name, &*slot) {
-                        ("served", State::Served(_))
-                        | ("staged" | "dropped", State::HandedOver { .. }) => continue,
-                        ("served", _) => State::Served(time_ms),
-                        ("sealed", _) => State::Sealed(attempt.clone()),
-                        (_, State::Sealed(attempt)) => {
+                        ("served", SlotState::Served(_))
+                        | ("staged" | "dropped", SlotState::HandedOver { .. }) => continue,
+                        ("served", _) => SlotState::Served(time_ms),
+                        ("sealed", _) => SlotState::Sealed(attempt.clone()),
+                        (_, SlotState::Sealed(attempt)) => {
                             let index = index.checked_sub(1)?;
-                            State::HandedOver { attempt: attempt.clone(), index }
+                            SlotState::HandedOver { attempt: attempt.clone(), index }
                         }
-                        _ => State::Absent,
+                        _ => SlotState::Absent,
                     };
                 }
             }
@@ -111,58 +111,58 @@ impl History {
     }
 
     /// Whether both shards took part in one migration, which shows that they are of one cluster.
-    pub fn shares_migration_with(&self, other: &History) -> bool {
+    pub fn shares_migration_with(&self, other: &SlotHistory) -> bool {
         !self.attempts.is_disjoint(&other.attempts)
     }
 
     /// Whether the shard serves the slot at `index`.
     pub fn serves(&self, slot: usize) -> bool {
-        matches!(self.slots[slot], State::Served(_))
+        matches!(self.slots[slot], SlotState::Served(_))
     }
 
     /// Whether the shard has the slot's data at `index`.
     pub fn holds(&self, slot: usize) -> bool {
-        matches!(self.slots[slot], State::Served(_) | State::Sealed(_))
+        matches!(self.slots[slot], SlotState::Served(_) | SlotState::Sealed(_))
     }
 }
 
 /// The provably current source of each slot, or `None` if the slot is uncovered.
-pub fn resolve(histories: &[History]) -> Vec<Option<Source>> {
+pub fn resolve(histories: &[SlotHistory]) -> Vec<Option<Source>> {
     (0..SLOT_COUNT)
         .map(|slot| serving(histories, slot, true).or_else(|| in_handover(histories, slot)))
         .collect()
 }
 
 /// The most recent copy of an uncovered slot, if there is any.
-pub fn best_effort(histories: &[History], slot: usize) -> Option<Source> {
+pub fn best_effort(histories: &[SlotHistory], slot: usize) -> Option<Source> {
     let frozen = || (0..histories.len()).find_map(|shard| sealed(histories, shard, slot));
     serving(histories, slot, false).or_else(|| frozen().map(|(_, source)| source))
 }
 
 /// Two shards can qualify if their clocks differ. The later owner has all writes of the earlier one.
-fn serving(histories: &[History], slot: usize, must_be_complete: bool) -> Option<Source> {
+fn serving(histories: &[SlotHistory], slot: usize, must_be_complete: bool) -> Option<Source> {
     let owners = histories.iter().enumerate().filter_map(|(shard, history)| {
-        let State::Served(since_ms) = history.slots[slot] else { return None };
+        let SlotState::Served(since_ms) = history.slots[slot] else { return None };
         let source = Source { shard, index: history.index };
         (history.is_complete || !must_be_complete).then_some((since_ms, source))
     });
     owners.max().map(|(_, source)| source)
 }
 
-fn sealed(histories: &[History], shard: usize, slot: usize) -> Option<(&Attempt, Source)> {
+fn sealed(histories: &[SlotHistory], shard: usize, slot: usize) -> Option<(&Attempt, Source)> {
     match &histories[shard].slots[slot] {
-        State::Sealed(attempt) => Some((attempt, Source { shard, index: histories[shard].index })),
-        State::HandedOver { attempt, index } => Some((attempt, Source { shard, index: *index })),
-        State::Absent | State::Served(_) => None,
+        SlotState::Sealed(attempt) => Some((attempt, Source { shard, index: histories[shard].index })),
+        SlotState::HandedOver { attempt, index } => Some((attempt, Source { shard, index: *index })),
+        SlotState::Absent | SlotState::Served(_) => None,
     }
 }
 
-fn in_handover(histories: &[History], slot: usize) -> Option<Source> {
+fn in_handover(histories: &[SlotHistory], slot: usize) -> Option<Source> {
     histories.iter().enumerate().find_map(|(shard, history)| {
         let (attempt, source) = sealed(histories, shard, slot)?;
         // An incomplete source may have cancelled the attempt and accepted more writes.
         let is_frozen = history.is_complete || !history.holds(slot);
-        let is_waiting = |target: &History| {
+        let is_waiting = |target: &SlotHistory| {
             target.is_complete
                 && target.staged.contains(attempt)
                 && !target.served.contains(attempt)
@@ -176,12 +176,12 @@ mod tests {
     use super::*;
 
     /// Slot 5 goes through these states at the indexes 1, 2, ...
-    fn history(owns: bool, states: &[&str], is_complete: bool) -> History {
-        let mut history = History::new(if owns { &[(5, 5)] } else { &[] }, 0);
+    fn history(owns: bool, states: &[&str], is_complete: bool) -> SlotHistory {
+        let mut history = SlotHistory::new(if owns { &[(5, 5)] } else { &[] }, 0);
         for (index, state) in (1..).zip(states) {
             history.update(index, index, &format!("{state} job 1 5\n")).unwrap();
         }
-        History { is_complete, ..history }
+        SlotHistory { is_complete, ..history }
     }
 
     #[test]

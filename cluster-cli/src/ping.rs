@@ -3,16 +3,16 @@
 
 use crate::{
     address::Address,
-    failure::{Failure, Outcome},
-    output::say,
-    wire::Connection,
+    failure::{Failure, CliResult},
+    output::print_line,
+    connection::Connection,
 };
 
-pub async fn run(node: &Address, password: Option<&str>) -> Outcome {
+pub async fn run(node: &Address, password: Option<&str>) -> CliResult {
     let reply = Connection::ping(node, password).await?;
     if reply.as_str() != Some("PONG") {
         return Err(Failure::unreachable(format!("{node} replied {reply:?} instead of PONG")));
     }
-    say("PONG");
+    print_line("PONG");
     Ok(())
 }

@@ -10,9 +10,9 @@ use rand::{TryRngCore, rngs::OsRng};
 
 use crate::{
     address::Address,
-    failure::{Failure, Outcome},
-    table::layout,
-    view::slot_ranges,
+    failure::{Failure, CliResult},
+    table::format_table,
+    view::format_slots,
 };
 
 /// A node's ID and address, as input to the planner.
@@ -20,29 +20,29 @@ use crate::{
 pub struct Candidate {
     pub id: NodeId,
     /// The address at which clients and peers reach the node.
-    pub place: Place,
+    pub address: Place,
 }
 
 /// Divides the nodes into shards of one leader and `replicas` followers.
-pub fn draw(candidates: &[Candidate], replicas: usize) -> Outcome<Plan> {
+pub fn build(candidates: &[Candidate], replicas: usize) -> CliResult<Plan> {
     if !matches!(replicas, 0 | 2 | 4) {
         return Err(Failure::refused(
             "--replicas must be 0, 2 or 4: a shard needs an odd number of nodes (1, 3 or 5) \
              for its quorum",
         ));
     }
-    let nodes = candidates.iter().map(|candidate| (candidate.id, candidate.place.clone()));
+    let nodes = candidates.iter().map(|candidate| (candidate.id, candidate.address.clone()));
     let mut shard_ids = (0..candidates.len())
         .map(|_| random_bytes().map(ShardId::new))
-        .collect::<Outcome<Vec<_>>>()?
+        .collect::<CliResult<Vec<_>>>()?
         .into_iter();
     let options = PlanOptions {
         cluster_id: ClusterId::new(random_bytes()?),
-        secret: Some(Secret::draw(random_bytes()?)),
+        secret: Some(Secret::from_random(random_bytes()?)),
         replicas_per_shard: replicas,
         shard_id: &mut || shard_ids.next().expect("there are at most as many shards as nodes"),
     };
-    Plan::new(nodes.collect(), options).map_err(|error| Failure::refused(way_out(&error)))
+    Plan::new(nodes.collect(), options).map_err(|error| Failure::refused(error_with_hint(&error)))
 }
 
 /// Formats the plan as a table, without the secret.
@@ -61,10 +61,10 @@ pub fn describe(plan: &Plan) -> String {
             let (leader, followers) = shard.members.split_first().expect("no shard is empty");
             let followers: Vec<String> = followers.iter().map(address).collect();
             let number = (index + 1).to_string();
-            vec![number, slot_ranges(&slots), address(leader), followers.join("  ")]
+            vec![number, format_slots(&slots), address(leader), followers.join("  ")]
         })
         .collect();
-    layout(&["SHARD", "SLOTS", "FIRST LEADER", "FOLLOWERS"], &rows, &[])
+    format_table(&["SHARD", "SLOTS", "FIRST LEADER", "FOLLOWERS"], &rows, &[])
 }
 
 /// Returns the plan's warnings, deduplicated.
@@ -80,7 +80,7 @@ pub fn warnings(plan: &Plan) -> BTreeSet<String> {
     warnings.into_iter().map(text).collect()
 }
 
-fn way_out(error: &PlanError) -> String {
+fn error_with_hint(error: &PlanError) -> String {
     match error {
         PlanError::TooFewNodes { .. } | PlanError::UnevenNodes { .. } => {
             format!("{error}, or change --replicas")
@@ -90,7 +90,7 @@ fn way_out(error: &PlanError) -> String {
 }
 
 /// Returns random bytes from the operating system's secure generator.
-pub fn random_bytes<const COUNT: usize>() -> Outcome<[u8; COUNT]> {
+pub fn random_bytes<const COUNT: usize>() -> CliResult<[u8; COUNT]> {
     let mut bytes = [0; COUNT];
     OsRng.try_fill_bytes(&mut bytes).map_err(|error| {
         Failure::refused(format!("cannot get random bytes from the operating system: {error}"))
@@ -105,7 +105,7 @@ mod tests {
     fn candidates(count: u8) -> Vec<Candidate> {
         let candidate = |number: u8| Candidate {
             id: NodeId::new([number; 20]),
-            place: Place {
+            address: Place {
                 host: "127.0.0.1".into(),
                 hostname: None,
                 port: 7000 + u16::from(number),
@@ -118,8 +118,8 @@ mod tests {
     }
 
     #[test]
-    fn the_first_nodes_lead() {
-        let plan = draw(&candidates(9), 2).expect("nine nodes make three shards");
+    fn first_nodes_become_leaders() {
+        let plan = build(&candidates(9), 2).expect("nine nodes make three shards");
         let text = describe(&plan);
         let first = text.lines().nth(1).expect("there is a first shard");
         assert_eq!(first, "1      0-5460       127.0.0.1:7000  127.0.0.1:7003  127.0.0.1:7006");
@@ -127,7 +127,7 @@ mod tests {
 
     #[test]
     fn no_two_plans_share_a_secret_or_an_id() {
-        let [one, other] = [(); 2].map(|()| draw(&candidates(3), 2).expect("three nodes suffice"));
+        let [one, other] = [(); 2].map(|()| build(&candidates(3), 2).expect("three nodes suffice"));
         assert_ne!(one.cluster_id, other.cluster_id);
         assert_ne!(one.secret, other.secret);
         assert_ne!(one.shards[0].id, other.shards[0].id);
@@ -135,10 +135,10 @@ mod tests {
     }
 
     #[test]
-    fn what_does_not_come_out_even_is_refused() {
+    fn invalid_node_or_replica_count_is_rejected() {
         for (nodes, replicas) in [(9, 1), (9, 3), (9, 6), (8, 2), (2, 2), (0, 0)] {
             assert!(
-                draw(&candidates(nodes), replicas).is_err(),
+                build(&candidates(nodes), replicas).is_err(),
                 "{nodes} nodes, {replicas} replicas"
             );
         }

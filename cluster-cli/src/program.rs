@@ -2,10 +2,10 @@
 
 use std::path::{Path, PathBuf};
 
-use crate::failure::{Failure, Outcome};
+use crate::failure::{Failure, CliResult};
 
 /// Returns `named` or, by default, the `quoris-node` next to this executable.
-pub fn node_program(named: Option<&Path>) -> Outcome<PathBuf> {
+pub fn node_binary(named: Option<&Path>) -> CliResult<PathBuf> {
     let program = match named {
         Some(program) => program.to_owned(),
         None => std::env::current_exe().unwrap_or_default().with_file_name("quoris-node"),

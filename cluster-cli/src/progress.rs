@@ -5,7 +5,7 @@ use std::{io::IsTerminal, time::Duration};
 
 use indicatif::{ProgressBar, ProgressStyle};
 
-use crate::output::tell;
+use crate::output::eprint_line;
 
 /// One running command's progress.
 #[derive(Debug)]
@@ -45,7 +45,7 @@ impl Progress {
         match self {
             Self::Spinner(bar) => bar.set_message(text),
             Self::Lines(last) if *last != text => {
-                tell(&text);
+                eprint_line(&text);
                 *last = text;
             }
             Self::Lines(_) | Self::Quiet => {}
@@ -53,7 +53,7 @@ impl Progress {
     }
 
     /// Shows the fraction done (0 to 1): as a bar on a terminal, and otherwise as a line every 10%.
-    pub fn part(&mut self, part: f64, text: impl Into<String>) {
+    pub fn set_fraction(&mut self, fraction: f64, text: impl Into<String>) {
         match self {
             Self::Spinner(bar) => {
                 if bar.length().is_none() {
@@ -64,13 +64,13 @@ impl Progress {
                             .progress_chars("=> "),
                     );
                 }
-                bar.set_position((part * 100.0) as u64);
+                bar.set_position((fraction * 100.0) as u64);
                 bar.set_message(text.into());
             }
             Self::Lines(last) => {
-                let tenth = format!("{:>3} %", (part * 10.0) as u64 * 10);
+                let tenth = format!("{:>3} %", (fraction * 10.0) as u64 * 10);
                 if *last != tenth {
-                    tell(format_args!("{tenth}  {}", text.into()));
+                    eprint_line(format_args!("{tenth}  {}", text.into()));
                     *last = tenth;
                 }
             }

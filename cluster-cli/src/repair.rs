@@ -20,70 +20,70 @@ use serde_json::json;
 
 use crate::{
     args::Repair,
-    backup::take,
-    failure::{Failure, Outcome},
-    output::say,
+    backup::take_snapshot,
+    failure::{Failure, CliResult},
+    output::print_line,
     progress::Progress,
-    survey,
-    table::bytes,
+    diagnostics,
+    table::format_bytes,
     view::Shard,
-    wire::Connection,
+    connection::Connection,
 };
 
-pub async fn run(args: &Repair) -> Outcome {
+pub async fn run(args: &Repair) -> CliResult {
     let password = args.access.password.as_deref();
     let disk: Arc<dyn Disk> = Arc::new(RealDisk);
     let data = open(&disk, &args.dir)?;
     if args.accept_loss {
         return accept_loss(&*disk, &data, args);
     }
-    let survey = survey::take(&args.node, password).await?;
+    let status = diagnostics::collect(&args.node, password).await?;
     let is_mine = |shard: &&Shard| shard.members.iter().any(|it| it.id == data.node_id());
-    let shard = survey.view.shards.iter().find(is_mine).ok_or_else(|| {
+    let shard = status.view.shards.iter().find(is_mine).ok_or_else(|| {
         let (id, dir) = (data.node_id(), args.dir.display());
         Failure::refused(format!("{dir}: node {id} is not a member of this cluster"))
     })?;
-    prove(shard, password).await?;
+    confirm_leader(shard, password).await?;
     let mut progress = Progress::new(args.output.json);
     progress.step("taking a snapshot");
-    let mut taken = take(&survey, shard, password).await?;
-    let unfit = |error: &dyn std::fmt::Display| Failure::unfinished(error.to_string());
-    let snapshots = Snapshots::open(Arc::clone(&disk), &data.snapshots(), &taken.file.shard);
-    let snapshots = snapshots.map_err(|error| unfit(&error))?;
-    let checksum = u64::from_str_radix(&taken.file.crc64, 16).unwrap_or_default();
-    let mut copy = snapshots.receive(checksum).map_err(|error| unfit(&error))?;
-    let write = |at, piece: &[u8]| copy.write(at, piece).map_err(|error| unfit(&error));
-    taken.fetch(write, "downloading the snapshot", &mut progress).await?;
-    let file = copy.finish(checksum).map_err(|error| unfit(&error))?;
-    while let Some(newest) = snapshots.latest().map_err(|error| unfit(&error))?
+    let mut snapshot = take_snapshot(&status, shard, password).await?;
+    let failed = |error: &dyn std::fmt::Display| Failure::unfinished(error.to_string());
+    let snapshots = Snapshots::open(Arc::clone(&disk), &data.snapshots(), &snapshot.file.shard);
+    let snapshots = snapshots.map_err(|error| failed(&error))?;
+    let checksum = u64::from_str_radix(&snapshot.file.crc64, 16).unwrap_or_default();
+    let mut copy = snapshots.receive(checksum).map_err(|error| failed(&error))?;
+    let write = |at, chunk: &[u8]| copy.write(at, chunk).map_err(|error| failed(&error));
+    snapshot.fetch(write, "downloading the snapshot", &mut progress).await?;
+    let file = copy.finish(checksum).map_err(|error| failed(&error))?;
+    while let Some(newest) = snapshots.latest().map_err(|error| failed(&error))?
         && newest.meta().term < file.meta().term
     {
-        snapshots.refuse(&newest).map_err(|error| unfit(&error))?;
+        snapshots.quarantine(&newest).map_err(|error| failed(&error))?;
     }
     progress.step("reading the log");
-    let aside = put_log_aside(&disk, &data.aof(), file.meta())?;
+    let aside = move_bad_log_aside(&disk, &data.aof(), file.meta())?;
     progress.finish();
-    let (path, from) = (file.path().display(), &taken.file.node);
+    let (path, from) = (file.path().display(), &snapshot.file.node);
     if args.output.json {
-        say(
-            json!({ "snapshot": file.path(), "from": from, "index": taken.file.index, "log_aside": aside }),
+        print_line(
+            json!({ "snapshot": file.path(), "from": from, "index": snapshot.file.index, "log_aside": aside }),
         );
         return Ok(());
     }
-    say(format_args!("{path}: {} from {from}", bytes(file.file_bytes())));
+    print_line(format_args!("{path}: {} from {from}", format_bytes(file.file_bytes())));
     if let Some(aside) = aside {
         let aside = aside.display();
-        say(format_args!(
+        print_line(format_args!(
             "{aside}: the old log, which was damaged or had diverged from the shard's; writes that \
              the shard has lost can be listed with `cluster-cli log print`"
         ));
     }
-    say("repair complete; start the node");
+    print_line("repair complete; start the node");
     Ok(())
 }
 
 /// Marks both groups so that the next start skips recovery.
-fn accept_loss(disk: &dyn Disk, data: &DataDir, args: &Repair) -> Outcome {
+fn accept_loss(disk: &dyn Disk, data: &DataDir, args: &Repair) -> CliResult {
     for path in data.watermarks() {
         let marked = GroupWatermark::open(disk, &path).and_then(|watermark| {
             watermark.update(|marks| marks.accepts_loss = true);
@@ -92,16 +92,16 @@ fn accept_loss(disk: &dyn Disk, data: &DataDir, args: &Repair) -> Outcome {
         marked.map_err(|error| Failure::unfinished(format!("{}: {error}", path.display())))?;
     }
     if args.output.json {
-        say(json!({ "accepts_loss": true }));
+        print_line(json!({ "accepts_loss": true }));
     } else {
-        say("at its next start the node votes with the state it has left; writes may be lost");
+        print_line("at its next start the node votes with the state it has left; writes may be lost");
     }
     Ok(())
 }
 
 /// Opens and locks the data directory, which guarantees that the node is not running and cannot
 /// start.
-fn open(disk: &Arc<dyn Disk>, dir: &Path) -> Outcome<DataDir> {
+fn open(disk: &Arc<dyn Disk>, dir: &Path) -> CliResult<DataDir> {
     if !dir.join("node.id").is_file() {
         let dir = dir.display();
         return Err(Failure::refused(format!("{dir}: not the data directory of a node")));
@@ -110,7 +110,7 @@ fn open(disk: &Arc<dyn Disk>, dir: &Path) -> Outcome<DataDir> {
 }
 
 /// Confirms leadership with a linearizable read. A partitioned leader might lack committed entries.
-async fn prove(shard: &Shard, password: Option<&str>) -> Outcome {
+async fn confirm_leader(shard: &Shard, password: Option<&str>) -> CliResult {
     let Some(leader) = shard.leader() else {
         return Err(Failure::refused("the node's shard has no leader; see `cluster-cli check`"));
     };
@@ -120,11 +120,11 @@ async fn prove(shard: &Shard, password: Option<&str>) -> Outcome {
 
 /// Opens the log as the node would. Renames its directory if the log is corrupt or has diverged
 /// from the shard's, and returns the new path.
-fn put_log_aside(
+fn move_bad_log_aside(
     disk: &Arc<dyn Disk>,
     aof: &Path,
     snapshot: &SnapshotMeta,
-) -> Outcome<Option<PathBuf>> {
+) -> CliResult<Option<PathBuf>> {
     let SnapshotMeta { index, term, .. } = *snapshot;
     match Log::open(Arc::clone(disk), aof, LogOptions::default()) {
         Ok(log) if log.last().is_none_or(|(end, of_term)| end < index || of_term >= term) => {

@@ -18,23 +18,23 @@ use crate::{
     args::Restore,
     backup::OLD_FORMAT,
     confirm::confirm,
-    failure::{Code, Failure, Outcome},
+    failure::{Code, Failure, CliResult},
     log::now_ms,
-    login::Login,
-    output::{say, tell},
-    past,
+    login::Credentials,
+    output::{print_line, eprint_line},
+    pitr,
     progress::Progress,
     restore_plan::{Part, Plan, VerifiedBackup},
-    selection::{Named, Selection},
-    survey::{self, Survey, number},
-    table::{bytes, counted},
-    view::{SLOT_COUNT, SlotRange, slot_ranges},
-    wire::{Connection, Read},
-    writer::{PATIENCE, Request, Writer},
+    selection::{DbKey, Selection},
+    diagnostics::{self, ClusterStatus, info_number},
+    table::{format_bytes, pluralize},
+    view::{SLOT_COUNT, SlotRange, format_slots},
+    connection::{Connection, ReplyExt},
+    writer::{BATCH_TIMEOUT, Request, Writer},
 };
 
 /// The number of file bytes in one `CLUSTER UNPACK`.
-const PIECE_BYTES: usize = 256 << 10;
+const CHUNK_BYTES: usize = 256 << 10;
 
 /// How often a file is tried, because the node that unpacks it can fail.
 const UNPACK_ATTEMPTS: u32 = 5;
@@ -42,7 +42,7 @@ const UNPACK_ATTEMPTS: u32 = 5;
 /// A node above its `maxmemory` starts to evict within this time.
 const EVICTION_DELAY: Duration = Duration::from_millis(500);
 
-pub async fn run(args: &Restore) -> Outcome {
+pub async fn run(args: &Restore) -> CliResult {
     let password = args.access.password.as_deref();
     let mut progress = Progress::new(args.output.json);
     let plan = plan(args, &mut progress).await?;
@@ -52,7 +52,7 @@ pub async fn run(args: &Restore) -> Outcome {
              data)"
         )));
     }
-    let before = survey::take(&args.node, password).await?;
+    let before = diagnostics::collect(&args.node, password).await?;
     let mut node = Connection::open(&args.node, password).await?;
     check_databases(&plan, &args.selection, &mut node).await?;
     let config = plan.config.as_ref().filter(|_| !args.data_only && args.selection.is_identity());
@@ -60,9 +60,9 @@ pub async fn run(args: &Restore) -> Outcome {
         Some(config) => Some(config.acl_changes(&mut node).await?),
         None => None,
     };
-    check(&before, args.replace, args.yes)?;
+    check_target(&before, args.replace, args.yes)?;
 
-    let mut target = Writer::new(&args.node, Login::own(password), before.view.clone());
+    let mut target = Writer::new(&args.node, Credentials::for_cluster(password), before.view.clone());
     let keys = load_parts(&plan.parts, &args.selection, &mut target, &mut progress).await?;
     let evictions = check_evictions(&before, &mut target).await;
     progress.finish();
@@ -71,52 +71,52 @@ pub async fn run(args: &Restore) -> Outcome {
         settings = config.restore_settings(&mut target).await;
         users = acl_changes.apply(&mut target).await?;
     } else if plan.config.is_none() && args.from.is_dir() {
-        tell(OLD_FORMAT);
+        eprint_line(OLD_FORMAT);
     }
     let settings = evictions.and(settings)?;
     let files = plan.parts.len();
     if args.output.json {
         let complete = plan.missing.is_none();
-        say(json!({
+        print_line(json!({
             "files": files, "keys": keys, "users": users, "settings": settings, "complete": complete
         }));
     } else {
         if users + settings > 0 {
-            let settings = counted(settings as u64, "setting");
-            say(format_args!("restored {settings}, and users and roles: {users}"));
+            let settings = pluralize(settings as u64, "setting");
+            print_line(format_args!("restored {settings}, and users and roles: {users}"));
         }
-        say(format_args!(
+        print_line(format_args!(
             "restored {} from {}",
-            counted(keys, "key"),
-            counted(files as u64, "file")
+            pluralize(keys, "key"),
+            pluralize(files as u64, "file")
         ));
     }
-    plan.missing.map_or(Ok(()), |why| Err(Failure::unfinished(format!("partial restore: {why}"))))
+    plan.missing.map_or(Ok(()), |reason| Err(Failure::unfinished(format!("partial restore: {reason}"))))
 }
 
 /// Verifies all input before anything is written.
-async fn plan(args: &Restore, progress: &mut Progress) -> Outcome<Plan> {
+async fn plan(args: &Restore, progress: &mut Progress) -> CliResult<Plan> {
     if args.from.is_file() {
         if args.point.until.is_some() {
             return Err(Failure::refused("--until requires a backup directory, not a single file"));
         }
         progress.step(format!("verifying {}", args.from.display()));
-        return Plan::of_file(&args.from);
+        return Plan::from_file(&args.from);
     }
     let mut now = 0;
     if args.point.until.is_some() {
         let password = args.access.password.as_deref();
         now = now_ms(&mut Connection::open(&args.node, password).await?).await?;
     }
-    past::plan(&VerifiedBackup::open(&args.from, progress)?, &args.point, now, progress).await
+    pitr::plan(&VerifiedBackup::open(&args.from, progress)?, &args.point, now, progress).await
 }
 
 /// Refuses a target with too few databases.
-async fn check_databases(plan: &Plan, wanted: &Selection, node: &mut Connection) -> Outcome {
+async fn check_databases(plan: &Plan, selection: &Selection, node: &mut Connection) -> CliResult {
     let databases = plan.parts.iter().flat_map(|part| &part.preamble.databases);
-    let highest = databases.map(|db| wanted.database(*db)).max();
+    let highest = databases.map(|db| selection.database(*db)).max();
     // With a pattern, the keys of that database may not be wanted.
-    let Some(highest) = highest.filter(|db| *db > 0 && !wanted.is_partial()) else { return Ok(()) };
+    let Some(highest) = highest.filter(|db| *db > 0 && !selection.is_partial()) else { return Ok(()) };
     node.call(&["SELECT", &highest.to_string()]).await.map(drop).map_err(|failure| {
         Failure::refused(format!(
             "the backup has keys in database {highest}, but {failure}; raise `databases` or use \
@@ -126,15 +126,15 @@ async fn check_databases(plan: &Plan, wanted: &Selection, node: &mut Connection)
 }
 
 /// Fails if the target has evicted keys since `before`, because restored keys may be among them.
-async fn check_evictions(before: &Survey, target: &mut Writer) -> Outcome {
-    let has_limit = |report: &survey::Report| number(&report.general, "maxmemory") > Some(0_u64);
+async fn check_evictions(before: &ClusterStatus, target: &mut Writer) -> CliResult {
+    let has_limit = |report: &diagnostics::NodeReport| info_number(&report.server_info, "maxmemory") > Some(0_u64);
     if before.reports().any(has_limit) {
         sleep(EVICTION_DELAY).await;
     }
     let evicted =
-        |report: &survey::Report| number(&report.general, "evicted_keys").unwrap_or(0_u64);
-    let after = target.survey().await?;
-    let newly_evicted = |report: &survey::Report| {
+        |report: &diagnostics::NodeReport| info_number(&report.server_info, "evicted_keys").unwrap_or(0_u64);
+    let after = target.cluster_status().await?;
+    let newly_evicted = |report: &diagnostics::NodeReport| {
         let (old, new) = (before.report(&report.id).map_or(0, evicted), evicted(report));
         // A restart resets the counter.
         new.checked_sub(old).unwrap_or(new)
@@ -144,7 +144,7 @@ async fn check_evictions(before: &Survey, target: &mut Writer) -> Outcome {
         Some(count) => Err(Failure::unfinished(format!(
             "the target evicted at least {} during the restore; raise maxmemory or add shards, and \
              run it again with --replace",
-            counted(count, "key")
+            pluralize(count, "key")
         ))),
     }
 }
@@ -152,10 +152,10 @@ async fn check_evictions(before: &Survey, target: &mut Writer) -> Outcome {
 /// Returns the number of keys.
 async fn load_parts(
     parts: &[Part],
-    wanted: &Selection,
+    selection: &Selection,
     target: &mut Writer,
     progress: &mut Progress,
-) -> Outcome<u64> {
+) -> CliResult<u64> {
     // Every shard has a copy of the function libraries, and some copies may be outdated.
     let newest = parts.iter().max_by_key(|part| part.preamble.functions_version);
     let (mut keys, origins) = (0, Origins::default());
@@ -163,7 +163,7 @@ async fn load_parts(
         let name = part.path.display().to_string();
         let len = part.path.metadata().map_or(0, |metadata| metadata.len());
         let functions = newest.is_some_and(|newest| std::ptr::eq(newest, part));
-        let filter = Filter::new(wanted, &part.slots, functions, &origins);
+        let filter = Filter::new(selection, &part.slots, functions, &origins);
         let mut attempts = 0;
         keys += loop {
             attempts += 1;
@@ -183,7 +183,7 @@ async fn load_parts(
 }
 
 /// The source key of each restored key that `--rename` or `--database` could produce in two ways.
-type Origins = RefCell<BTreeMap<Named, Named>>;
+type Origins = RefCell<BTreeMap<DbKey, DbKey>>;
 
 /// The part of a file that is restored.
 struct Filter<'a> {
@@ -196,7 +196,7 @@ struct Filter<'a> {
 
 impl<'a> Filter<'a> {
     fn new(
-        wanted: &'a Selection,
+        selection: &'a Selection,
         ranges: &[SlotRange],
         functions: bool,
         origins: &'a Origins,
@@ -205,11 +205,11 @@ impl<'a> Filter<'a> {
         for (first, last) in ranges {
             slots[usize::from(*first)..=usize::from(*last)].fill(true);
         }
-        Filter { wanted, slots, functions, origins }
+        Filter { wanted: selection, slots, functions, origins }
     }
 
     /// Fails if another source key has already been restored under the name `target`.
-    fn check_collision(&self, source: (u16, &[u8]), target: &Named) -> Outcome {
+    fn check_collision(&self, source: (u16, &[u8]), target: &DbKey) -> CliResult {
         if self.wanted.is_identity() || self.wanted.origins(target.0, &target.1).len() < 2 {
             return Ok(());
         }
@@ -233,13 +233,13 @@ impl<'a> Filter<'a> {
 
 /// Rejects a cluster with unowned slots, and a non-empty cluster unless `may_replace` is set and
 /// confirmed.
-pub fn check(survey: &Survey, may_replace: bool, yes: bool) -> Outcome {
-    let gaps = survey.view.uncovered();
+pub fn check_target(status: &ClusterStatus, may_replace: bool, yes: bool) -> CliResult {
+    let gaps = status.view.uncovered();
     if !gaps.is_empty() {
-        let gaps = slot_ranges(&gaps);
+        let gaps = format_slots(&gaps);
         return Err(Failure::refused(format!("no shard owns slots {gaps}; see `cluster-cli check`")));
     }
-    let most = survey.reports().map(|report| report.key_count).max().unwrap_or(0);
+    let most = status.reports().map(|report| report.key_count).max().unwrap_or(0);
     if most == 0 {
         return Ok(());
     }
@@ -258,12 +258,12 @@ pub fn check(survey: &Survey, may_replace: bool, yes: bool) -> Outcome {
 pub async fn load(
     file: (&Path, u64, &str),
     unpacker: Connection,
-    (wanted, slots): (&Selection, &[SlotRange]),
+    (selection, slots): (&Selection, &[SlotRange]),
     target: &mut Writer,
     progress: &mut Progress,
-) -> Outcome<u64> {
+) -> CliResult<u64> {
     let origins = Origins::default();
-    let filter = Filter::new(wanted, slots, true, &origins);
+    let filter = Filter::new(selection, slots, true, &origins);
     load_filtered(file, unpacker, &filter, target, progress).await
 }
 
@@ -273,40 +273,40 @@ async fn load_filtered(
     filter: &Filter<'_>,
     target: &mut Writer,
     progress: &mut Progress,
-) -> Outcome<u64> {
+) -> CliResult<u64> {
     let unreadable = |error| Failure::unfinished(format!("{}: {error}", path.display()));
     let mut file = File::open(path).map_err(unreadable)?;
     let (mut read, mut keys, mut db, mut ended) = (0, 0, 0, false);
-    let mut piece = vec![0; PIECE_BYTES];
-    let (mut waiting, mut protections, begun) = (Vec::new(), Vec::new(), Instant::now());
+    let mut chunk = vec![0; CHUNK_BYTES];
+    let (mut pending, mut protections, started_at) = (Vec::new(), Vec::new(), Instant::now());
     while !ended {
-        let got = file.read(&mut piece).map_err(unreadable)?;
+        let got = file.read(&mut chunk).map_err(unreadable)?;
         ended = got == 0;
         let mut request = Vec::new();
-        let words = [&b"CLUSTER"[..], b"UNPACK", &piece[..got]];
+        let words = [&b"CLUSTER"[..], b"UNPACK", &chunk[..got]];
         encode_command(&mut request, words.into_iter());
         // Unpack the next chunk while the previous commands are delivered.
         let (reply, delivered) =
-            tokio::join!(unpacker.pipeline(&request, 1, PATIENCE), target.deliver(waiting));
+            tokio::join!(unpacker.pipeline(&request, 1, BATCH_TIMEOUT), target.deliver(pending));
         delivered?;
         target.deliver(std::mem::take(&mut protections)).await?;
         let reply = reply?.pop().expect("one request was sent");
         if let Some(text) = reply.as_error() {
             return Err(Failure::refused(format!("{name}: {text}")));
         }
-        waiting = sort_out(&reply, &mut db, filter, &mut protections, target).await?;
-        keys += waiting.len() as u64;
+        pending = build_requests(&reply, &mut db, filter, &mut protections, target).await?;
+        keys += pending.len() as u64;
         read += got as u64;
-        let rate = bytes((read as f64 / begun.elapsed().as_secs_f64()) as u64);
+        let rate = format_bytes((read as f64 / started_at.elapsed().as_secs_f64()) as u64);
         let text = format!(
             "{name}: {}, {} of {}, {rate}/s",
-            counted(keys, "key"),
-            bytes(read),
-            bytes(len)
+            pluralize(keys, "key"),
+            format_bytes(read),
+            format_bytes(len)
         );
-        progress.part(read as f64 / len as f64, text);
+        progress.set_fraction(read as f64 / len as f64, text);
     }
-    target.deliver(waiting).await?;
+    target.deliver(pending).await?;
     target.deliver(protections).await?;
     Ok(keys)
 }
@@ -314,13 +314,13 @@ async fn load_filtered(
 /// Loads function libraries directly, because any leader accepts them for all shards, and returns
 /// the requests that create keys. `protections` receives the `BLESS` requests, which must be sent
 /// after those.
-async fn sort_out(
+async fn build_requests(
     unpacked: &Reply,
     db: &mut u16,
     filter: &Filter<'_>,
     protections: &mut Vec<Request>,
     target: &mut Writer,
-) -> Outcome<Vec<Request>> {
+) -> CliResult<Vec<Request>> {
     let mut requests = Vec::new();
     for request in unpacked.items() {
         let words: Vec<&[u8]> = request.items().iter().filter_map(Reply::as_bytes).collect();
@@ -334,16 +334,16 @@ async fn sort_out(
                 filter.check_collision((*db, key), &renamed)?;
                 let (db, key) = renamed;
                 let words = [&words[..1], &[&key], &words[2..]].concat();
-                requests.push(Request::about(&key, db, &words));
+                requests.push(Request::for_key(&key, db, &words));
             }
             [b"BLESS", verb, key, flag] => {
                 let key = filter.target(*db, key).filter(|_| target.is_quoris());
                 let Some((db, key)) = key else { continue };
-                let request = Request::about(&key, db, &[b"BLESS", verb, &key, flag]);
+                let request = Request::for_key(&key, db, &[b"BLESS", verb, &key, flag]);
                 protections.push(request.unless_expired());
             }
             [b"FUNCTION", ..] if !filter.functions => {}
-            _ => drop(target.deliver(vec![Request::of_any(0, &words)]).await?),
+            _ => drop(target.deliver(vec![Request::keyless(0, &words)]).await?),
         }
     }
     Ok(requests)

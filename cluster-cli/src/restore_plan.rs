@@ -12,11 +12,11 @@ use tempfile::TempDir;
 
 use crate::{
     cluster_config::ClusterConfig,
-    failure::{Failure, Outcome},
-    manifest::{CONFIG_NAME, Manifest, ShardFile, crc64_hex, damaged, verify},
-    ownership::{History, Source, best_effort, resolve},
+    failure::{Failure, CliResult},
+    manifest::{CONFIG_NAME, Manifest, ShardFile, crc64_hex, checksum_error, verify},
+    ownership::{SlotHistory, Source, best_effort, resolve},
     progress::Progress,
-    view::{SLOT_COUNT, SlotRange, slot_ranges, to_ranges},
+    view::{SLOT_COUNT, SlotRange, format_slots, to_ranges},
 };
 
 /// An RDB file whose checksum has been verified, and the part of it to restore.
@@ -45,7 +45,7 @@ pub struct Plan {
 
 impl Plan {
     /// The plan for a single RDB file of any server.
-    pub fn of_file(path: &Path) -> Outcome<Plan> {
+    pub fn from_file(path: &Path) -> CliResult<Plan> {
         verify(path)?;
         let snapshot = SnapshotFile::open(&RealDisk, path);
         let preamble = snapshot.and_then(|file| file.preamble()).unwrap_or_default();
@@ -54,7 +54,7 @@ impl Plan {
     }
 
     /// Fails unless every slot is covered.
-    pub fn require_complete(&self) -> Outcome {
+    pub fn require_complete(&self) -> CliResult {
         self.missing.as_ref().map_or(Ok(()), |missing| Err(Failure::refused(missing)))
     }
 }
@@ -64,7 +64,7 @@ pub struct VerifiedBackup {
     pub dir: PathBuf,
     pub manifest: Manifest,
     /// For each file of the manifest.
-    pub histories: Vec<History>,
+    pub histories: Vec<SlotHistory>,
     /// Its users and settings.
     pub config: Option<ClusterConfig>,
     preambles: Vec<Preamble>,
@@ -72,7 +72,7 @@ pub struct VerifiedBackup {
 
 impl VerifiedBackup {
     /// Reads every file of the backup once.
-    pub fn open(dir: &Path, progress: &mut Progress) -> Outcome<Self> {
+    pub fn open(dir: &Path, progress: &mut Progress) -> CliResult<Self> {
         let manifest = Manifest::read(dir)?;
         let (mut histories, mut preambles) = (Vec::new(), Vec::new());
         for shard in &manifest.shards {
@@ -80,7 +80,7 @@ impl VerifiedBackup {
             progress.step(format!("verifying {}", path.display()));
             let (len, crc64) = verify(&path)?;
             if len != shard.bytes || format!("{crc64:016x}") != shard.crc64 || crc64 == 0 {
-                return Err(damaged(&path));
+                return Err(checksum_error(&path));
             }
             let (history, preamble) = inspect(dir, shard)?;
             histories.push(history);
@@ -91,7 +91,7 @@ impl VerifiedBackup {
             let text = fs::read(&path)
                 .map_err(|error| Failure::refused(format!("{}: {error}", path.display())))?;
             let config = ClusterConfig::parse(&text).filter(|_| crc64_hex(&text) == *crc64);
-            config.ok_or_else(|| damaged(&path))
+            config.ok_or_else(|| checksum_error(&path))
         });
         let config = config.transpose()?;
         Ok(VerifiedBackup { dir: dir.to_owned(), manifest, histories, config, preambles })
@@ -108,7 +108,7 @@ impl VerifiedBackup {
         };
         let parts = self.manifest.shards.iter().enumerate().map(part);
         let missing = (!uncovered.is_empty()).then(|| {
-            let (dir, slots) = (self.dir.display(), slot_ranges(&uncovered));
+            let (dir, slots) = (self.dir.display(), format_slots(&uncovered));
             format!("{dir}: incomplete backup: no file has the current data of slots {slots}")
         });
         let parts = parts.filter(|part| !part.slots.is_empty()).collect();
@@ -117,7 +117,7 @@ impl VerifiedBackup {
 }
 
 /// Reads the slot ownership that a file of a backup records about itself.
-pub fn inspect(dir: &Path, shard: &ShardFile) -> Outcome<(History, Preamble)> {
+pub fn inspect(dir: &Path, shard: &ShardFile) -> CliResult<(SlotHistory, Preamble)> {
     let path = dir.join(&shard.file);
     let refused = |error: quoris_storage::SnapshotError| Failure::refused(error.to_string());
     let file = SnapshotFile::open(&RealDisk, &path).map_err(refused)?;
@@ -126,13 +126,13 @@ pub fn inspect(dir: &Path, shard: &ShardFile) -> Outcome<(History, Preamble)> {
         return Err(Failure::refused(format!("{path}: not the snapshot that the manifest lists")));
     }
     let preamble = file.preamble().map_err(refused)?;
-    let mut history = History::new(&shard.slots, shard.index);
-    history.update(shard.index, 0, &preamble.slot_states).ok_or_else(|| damaged(&path))?;
+    let mut history = SlotHistory::new(&shard.slots, shard.index);
+    history.update(shard.index, 0, &preamble.slot_states).ok_or_else(|| checksum_error(&path))?;
     Ok((history, preamble))
 }
 
 /// Returns the slots without a source, and gives them the best copy there is, for `--allow-partial`.
-pub fn fill_uncovered(sources: &mut [Option<Source>], histories: &[History]) -> Vec<SlotRange> {
+pub fn fill_uncovered(sources: &mut [Option<Source>], histories: &[SlotHistory]) -> Vec<SlotRange> {
     let uncovered: Vec<usize> = (0..SLOT_COUNT).filter(|slot| sources[*slot].is_none()).collect();
     for slot in &uncovered {
         sources[*slot] = best_effort(histories, *slot);

@@ -4,7 +4,7 @@ use clap::Args;
 use quoris_resp::glob::{Case, matches};
 
 /// A key and the number of its database.
-pub type Named = (u16, Vec<u8>);
+pub type DbKey = (u16, Vec<u8>);
 
 /// Key filters and renames. By default, all keys are copied unchanged.
 #[derive(Clone, Debug, Default, Args)]
@@ -17,20 +17,20 @@ pub struct Selection {
     #[arg(long = "exclude", value_name = "PATTERN")]
     unwanted: Vec<String>,
     /// Replace the key prefix OLD with NEW (repeatable; the first match applies)
-    #[arg(long = "rename", value_name = "OLD=NEW", value_parser = prefixes)]
+    #[arg(long = "rename", value_name = "OLD=NEW", value_parser = parse_mapping)]
     renamed: Vec<(String, String)>,
     /// Copy the keys of database OLD to database NEW (repeatable)
-    #[arg(long = "database", value_name = "OLD=NEW", value_parser = numbers)]
+    #[arg(long = "database", value_name = "OLD=NEW", value_parser = parse_db_mapping)]
     databases: Vec<(u16, u16)>,
 }
 
-fn prefixes(text: &str) -> Result<(String, String), String> {
+fn parse_mapping(text: &str) -> Result<(String, String), String> {
     let (old, new) = text.split_once('=').ok_or("expected OLD=NEW")?;
     Ok((old.to_owned(), new.to_owned()))
 }
 
-fn numbers(text: &str) -> Result<(u16, u16), String> {
-    let (old, new) = prefixes(text)?;
+fn parse_db_mapping(text: &str) -> Result<(u16, u16), String> {
+    let (old, new) = parse_mapping(text)?;
     let number = |text: &str| text.parse().map_err(|_| format!("{text:?} is not a database number"));
     Ok((number(&old)?, number(&new)?))
 }
@@ -47,7 +47,7 @@ impl Selection {
     }
 
     /// Maps a source key to its database and name in the target, or `None` if it is filtered out.
-    pub fn target(&self, db: u16, key: &[u8]) -> Option<Named> {
+    pub fn target(&self, db: u16, key: &[u8]) -> Option<DbKey> {
         let fits = |patterns: &[String]| {
             patterns.iter().any(|pattern| matches(pattern.as_bytes(), key, Case::Sensitive))
         };
@@ -62,7 +62,7 @@ impl Selection {
     }
 
     /// Returns every source key that maps to this target key.
-    pub fn origins(&self, db: u16, key: &[u8]) -> Vec<Named> {
+    pub fn origins(&self, db: u16, key: &[u8]) -> Vec<DbKey> {
         let moved = self.databases.iter().map(|(old, _)| *old);
         let databases: Vec<u16> =
             moved.chain([db]).filter(|old| self.database(*old) == db).collect();
@@ -99,12 +99,12 @@ mod tests {
         line.map(|line| line.selection)
     }
 
-    fn named(db: u16, key: &str) -> Named {
+    fn named(db: u16, key: &str) -> DbKey {
         (db, key.into())
     }
 
     #[test]
-    fn without_options_everything_stays_as_it_is() {
+    fn default_selection_is_identity() {
         let all = parse(&[]).unwrap();
         assert!(!all.is_partial());
         assert_eq!(all.target(3, b"a"), Some(named(3, "a")));
@@ -112,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn patterns_choose_and_prefixes_rename() {
+    fn patterns_filter_and_prefixes_rename() {
         let words = ["--match", "user:*", "--match", "cart:*", "--exclude", "*:tmp"];
         let renaming = ["--rename", "user:=shop:user:", "--database", "1=0"];
         let some = parse(&[&words[..], &renaming].concat()).unwrap();
@@ -133,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn what_says_nothing_is_refused() {
+    fn malformed_mapping_is_rejected() {
         for words in [["--rename", "user:"], ["--database", "1"], ["--database", "1=x"]] {
             assert!(parse(&words).is_err(), "{words:?}");
         }

@@ -1,6 +1,6 @@
 //! Draws slot ownership as a grid of shard letters.
 
-use crate::{naming::letter, view::Owners};
+use crate::{naming::shard_letter, view::Owners};
 
 const CELL_SLOTS: usize = 64;
 const ROW_CELLS: usize = 64;
@@ -17,9 +17,9 @@ pub fn cells(owners: &Owners, cell_slots: usize) -> Vec<Option<usize>> {
 /// Draws four rows of 4,096 slots, with one letter per 64 slots and `.` for unowned ones.
 pub fn draw(owners: &Owners) -> String {
     let letters: Vec<char> =
-        cells(owners, CELL_SLOTS).into_iter().map(|owner| owner.map_or('.', letter)).collect();
-    let row = |(place, row): (usize, &[char])| {
-        let first = place * CELL_SLOTS * ROW_CELLS;
+        cells(owners, CELL_SLOTS).into_iter().map(|owner| owner.map_or('.', shard_letter)).collect();
+    let row = |(index, row): (usize, &[char])| {
+        let first = index * CELL_SLOTS * ROW_CELLS;
         format!("{first:>5}  {}\n", row.iter().collect::<String>())
     };
     letters.chunks(ROW_CELLS).enumerate().map(row).collect()
@@ -28,11 +28,11 @@ pub fn draw(owners: &Owners) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::survey::fixture::whole;
+    use crate::diagnostics::fixture::healthy_view;
 
     #[test]
     fn every_letter_stands_for_sixty_four_slots() {
-        let mut view = whole();
+        let mut view = healthy_view();
         view.shards[1].slots = vec![(8192, 12287), (12352, 16383)];
         let map = draw(&view.owners());
         let rows: Vec<&str> = map.lines().collect();

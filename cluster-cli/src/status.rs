@@ -1,50 +1,50 @@
 //! `cluster-cli status`: prints a summary of the cluster, a table of its nodes and the slot map.
 
-use quoris_survey::document::{document, health, leader_keys};
+use quoris_survey::json::{status_json, health_label, leader_keys};
 
 use crate::{
     args::Target,
-    failure::Outcome,
-    findings::{Finding, Severity, judge, worst},
+    failure::CliResult,
+    findings::{Finding, Severity, diagnose, worst_severity},
     jobs::{
-        job::{Job, known_to},
+        job::{Job, list_or_empty},
         watch::summary,
     },
-    naming::letter,
-    output::{say, show},
+    naming::shard_letter,
+    output::{print_line, print_text},
     slot_map,
-    survey::{self, Answer, Survey},
-    table::{bytes, counted, grouped, layout},
-    view::{Role, Shard, slot_ranges},
+    diagnostics::{self, MemberStatus, ClusterStatus},
+    table::{format_bytes, pluralize, format_count, format_table},
+    view::{Role, Shard, format_slots},
 };
 
-pub async fn run(args: &Target) -> Outcome {
+pub async fn run(args: &Target) -> CliResult {
     let password = args.access.password.as_deref();
-    let survey = survey::take_confirmed(&args.node, password).await?;
-    let mut jobs = known_to(&args.node, password).await;
+    let status = diagnostics::collect_confirmed(&args.node, password).await?;
+    let mut jobs = list_or_empty(&args.node, password).await;
     jobs.retain(|job| !job.has_ended());
     if args.output.json {
-        say(document(&survey, &jobs));
+        print_line(status_json(&status, &jobs));
     } else {
-        show(text(&survey, &jobs));
+        print_text(format_status(&status, &jobs));
     }
     Ok(())
 }
 
 /// Formats the human-readable output.
-pub fn text(survey: &Survey, jobs: &[Job]) -> String {
-    let mut findings = judge(survey);
+pub fn format_status(status: &ClusterStatus, jobs: &[Job]) -> String {
+    let mut findings = diagnose(status);
     findings.retain(|finding| finding.severity > Severity::Advice);
     let heading = ["SHARD", "SLOTS", "NODE", "ROLE", "HEALTH", "LAG", "KEYS", "MEMORY"];
-    let rows: Vec<Vec<String>> = survey
+    let rows: Vec<Vec<String>> = status
         .view
         .shards
         .iter()
         .enumerate()
-        .flat_map(|(place, shard)| shard_rows(place, shard, survey))
+        .flat_map(|(index, shard)| shard_rows(index, shard, status))
         .collect();
-    let mut text = summary_of(survey, &findings) + "\n\n" + &layout(&heading, &rows, &[5, 6, 7]);
-    text.extend(["\nSLOTS  one letter per 64 slots\n", &slot_map::draw(&survey.view.owners())]);
+    let mut text = summary_line(status, &findings) + "\n\n" + &format_table(&heading, &rows, &[5, 6, 7]);
+    text.extend(["\nSLOTS  one letter per 64 slots\n", &slot_map::draw(&status.view.owners())]);
     if !jobs.is_empty() {
         text.extend(["\nmigrating: ", &summary(jobs), "; see `cluster-cli jobs`\n"]);
     }
@@ -61,65 +61,65 @@ pub fn text(survey: &Survey, jobs: &[Job]) -> String {
 }
 
 /// Formats the one-line summary: state, shards, nodes, keys and epoch.
-pub fn summary_of(survey: &Survey, findings: &[Finding]) -> String {
+pub fn summary_line(status: &ClusterStatus, findings: &[Finding]) -> String {
     format!(
         "{}: {}, {}, {}, epoch {}",
-        worst(findings).map_or("healthy", Severity::name),
-        counted(survey.view.shards.len() as u64, "shard"),
-        counted(survey.answers.len() as u64, "node"),
-        counted(leader_keys(survey), "key"),
-        survey.epoch()
+        worst_severity(findings).map_or("healthy", Severity::name),
+        pluralize(status.view.shards.len() as u64, "shard"),
+        pluralize(status.nodes.len() as u64, "node"),
+        pluralize(leader_keys(status), "key"),
+        status.epoch()
     )
 }
 
-fn shard_rows(place: usize, shard: &Shard, survey: &Survey) -> Vec<Vec<String>> {
+fn shard_rows(index: usize, shard: &Shard, status: &ClusterStatus) -> Vec<Vec<String>> {
     let mut members: Vec<_> = shard.members.iter().collect();
     members.sort_by_key(|member| member.role);
-    let row = |(place_in_shard, answer): (usize, &Answer)| {
+    let row = |(place_in_shard, answer): (usize, &MemberStatus)| {
         let is_first = place_in_shard == 0;
-        let name = if is_first { letter(place).to_string() } else { String::new() };
+        let name = if is_first { shard_letter(index).to_string() } else { String::new() };
         let slots = if is_first { slots_of(shard) } else { String::new() };
         let member = &answer.member;
         let role = match member.role {
             Role::Leader => "leader",
             Role::Follower => "follower",
         };
-        let lag = survey.lag(member).map_or_else(String::new, grouped);
+        let lag = status.lag(member).map_or_else(String::new, format_count);
         let mut row = vec![name, slots, member.address.to_string(), role.into()];
         row.extend(match &answer.report {
             Ok(report) => [
-                health(answer, survey).into(),
+                health_label(answer, status).into(),
                 lag,
-                grouped(report.key_count),
-                bytes(report.memory_bytes),
+                format_count(report.key_count),
+                format_bytes(report.memory_bytes),
             ],
             Err(_) => ["no answer".into(), lag, "-".into(), "-".into()],
         });
         row
     };
-    members.iter().filter_map(|member| survey.answer(&member.id)).enumerate().map(row).collect()
+    members.iter().filter_map(|member| status.node(&member.id)).enumerate().map(row).collect()
 }
 
 /// Shows a single range, or else only the count; the slot map has the details.
 fn slots_of(shard: &Shard) -> String {
     if shard.slots.len() <= 1 {
-        slot_ranges(&shard.slots)
+        format_slots(&shard.slots)
     } else {
-        counted(shard.slot_count() as u64, "slot")
+        pluralize(shard.slot_count() as u64, "slot")
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::survey::fixture::{survey, whole};
+    use crate::diagnostics::fixture::{status_from_view, healthy_view};
 
     #[test]
-    fn the_table_shows_who_does_what() {
-        let mut view = whole();
+    fn status_table_lists_roles_and_health() {
+        let mut view = healthy_view();
         view.shards[1].members[2].id = "silent".into();
-        let mut survey = survey(view);
-        let slow = survey.answers[1].report.as_mut().expect("it answered");
+        let mut status = status_from_view(view);
+        let slow = status.nodes[1].report.as_mut().expect("it answered");
         slow.view.shards[0].members[1].offset = 7;
         let expected = "\
 degraded: 2 shards, 6 nodes, 3,000 keys, epoch 3
@@ -134,7 +134,7 @@ B      8192-16383  127.0.0.1:7003  leader    ok              1,500  1.0 MiB
 
 SLOTS  one letter per 64 slots
 ";
-        let text = text(&survey, &[]);
+        let text = format_status(&status, &[]);
         let (table, rest) = text.split_at(expected.len());
         assert_eq!(table, expected);
         assert!(rest.contains("\n12288  BBBB"), "{rest}");

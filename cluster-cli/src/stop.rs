@@ -2,18 +2,18 @@
 
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
-use crate::failure::{Failure, Outcome};
+use crate::failure::{Failure, CliResult};
 
 /// Handlers for `SIGINT`, `SIGTERM` and `SIGHUP`.
-pub struct Stop {
+pub struct ShutdownSignals {
     interrupt: Signal,
     terminate: Signal,
     hangup: Signal,
 }
 
-impl Stop {
+impl ShutdownSignals {
     /// Installs the handlers.
-    pub fn listen() -> Outcome<Self> {
+    pub fn listen() -> CliResult<Self> {
         let listen = |kind| {
             signal(kind)
                 .map_err(|error| Failure::refused(format!("cannot watch for signals: {error}")))

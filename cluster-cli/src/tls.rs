@@ -31,26 +31,26 @@ use tokio_rustls::{
 
 use crate::{
     args::{Side, TlsOptions},
-    failure::{Failure, Outcome},
+    failure::{Failure, CliResult},
 };
 
 /// The system trust store on Debian and most other distributions.
-const SYSTEM: &str = "/etc/ssl/certs/ca-certificates.crt";
+const SYSTEM_CA_BUNDLE: &str = "/etc/ssl/certs/ca-certificates.crt";
 
 /// A plaintext or TLS byte stream.
 pub trait Stream: AsyncRead + AsyncWrite + fmt::Debug + Send + Unpin {}
 impl<S: AsyncRead + AsyncWrite + fmt::Debug + Send + Unpin> Stream for S {}
 
-static IN_FORCE: OnceLock<Encryption> = OnceLock::new();
+static SETTINGS: OnceLock<TlsSettings> = OnceLock::new();
 
-struct Encryption {
+struct TlsSettings {
     connector: TlsConnector,
     name: Option<ServerName<'static>>,
     only: Option<Side>,
 }
 
 /// Applies the command-line options. Must be called once, before the first connection.
-pub fn begin(args: &TlsOptions) -> Outcome {
+pub fn init(args: &TlsOptions) -> CliResult {
     if !args.is_on && args.only.is_none() {
         return Ok(());
     }
@@ -59,14 +59,14 @@ pub fn begin(args: &TlsOptions) -> Outcome {
     let config = ClientConfig::builder_with_provider(Arc::clone(&provider));
     let config =
         config.with_safe_default_protocol_versions().expect("the provider supports the default protocol versions");
-    let judge = Arc::new(judge(args, &provider)?);
-    let config = config.dangerous().with_custom_certificate_verifier(judge);
+    let verifier = Arc::new(build_verifier(args, &provider)?);
+    let config = config.dangerous().with_custom_certificate_verifier(verifier);
     let config = match (&args.cert, &args.key) {
         (Some(cert), Some(key)) => {
             let secret = PrivateKeyDer::from_pem_slice(&read(key)?);
-            let secret = secret.map_err(|_| wrong(key, "no PEM private key found"))?;
+            let secret = secret.map_err(|_| file_error(key, "no PEM private key found"))?;
             let config = config.with_client_auth_cert(certificates(cert)?, secret);
-            config.map_err(|error| wrong(key, &error.to_string()))?
+            config.map_err(|error| file_error(key, &error.to_string()))?
         }
         _ => config.with_no_client_auth(),
     };
@@ -74,12 +74,12 @@ pub fn begin(args: &TlsOptions) -> Outcome {
         let refused = || Failure::refused(format!("--sni {name}: invalid host name"));
         ServerName::try_from(name.clone()).map_err(|_| refused())
     });
-    let encryption = Encryption {
+    let settings = TlsSettings {
         connector: TlsConnector::from(Arc::new(config)),
         name: name.transpose()?,
         only: args.only,
     };
-    assert!(IN_FORCE.set(encryption).is_ok(), "TLS is initialized once");
+    assert!(SETTINGS.set(settings).is_ok(), "TLS is initialized once");
     Ok(())
 }
 
@@ -90,22 +90,22 @@ pub fn is_on() -> bool {
 
 /// Whether connections to the given side use TLS.
 pub fn is_on_for(side: Side) -> bool {
-    IN_FORCE.get().is_some_and(|encryption| encryption.only.is_none_or(|only| only == side))
+    SETTINGS.get().is_some_and(|settings| settings.only.is_none_or(|only| only == side))
 }
 
 /// Performs the TLS handshake with `host`, or returns the plain stream if TLS is off for `side`.
 pub async fn secure(stream: TcpStream, host: &str, side: Side) -> io::Result<Box<dyn Stream>> {
-    let Some(encryption) = IN_FORCE.get().filter(|_| is_on_for(side)) else {
+    let Some(settings) = SETTINGS.get().filter(|_| is_on_for(side)) else {
         return Ok(Box::new(stream));
     };
-    let name = encryption.name.clone().map_or_else(|| ServerName::try_from(host.to_owned()), Ok);
+    let name = settings.name.clone().map_or_else(|| ServerName::try_from(host.to_owned()), Ok);
     let name = name.map_err(io::Error::other)?;
-    Ok(Box::new(encryption.connector.connect(name, stream).await?))
+    Ok(Box::new(settings.connector.connect(name, stream).await?))
 }
 
 /// Verifies server certificates, optionally without checking the host name.
 #[derive(Debug)]
-struct Judge {
+struct CertVerifier {
     /// `None` with `--insecure`.
     trusted: Option<Arc<WebPkiServerVerifier>>,
     /// Whether the certificate must match the server name.
@@ -113,21 +113,21 @@ struct Judge {
     algorithms: WebPkiSupportedAlgorithms,
 }
 
-fn judge(args: &TlsOptions, provider: &Arc<CryptoProvider>) -> Outcome<Judge> {
+fn build_verifier(args: &TlsOptions, provider: &Arc<CryptoProvider>) -> CliResult<CertVerifier> {
     // Public CAs issue certificates to anyone, so the name must be checked with the system store.
     let checks_name = args.sni.is_some() || args.cacert.is_none() && args.cacertdir.is_none();
     let algorithms = provider.signature_verification_algorithms;
     if args.insecure {
-        return Ok(Judge { trusted: None, checks_name, algorithms });
+        return Ok(CertVerifier { trusted: None, checks_name, algorithms });
     }
     let mut files: Vec<PathBuf> = args.cacert.iter().cloned().collect();
     if let Some(dir) = &args.cacertdir {
-        let entries = fs::read_dir(dir).map_err(|error| wrong(dir, &error.to_string()))?;
+        let entries = fs::read_dir(dir).map_err(|error| file_error(dir, &error.to_string()))?;
         let paths = entries.filter_map(Result::ok).map(|entry| entry.path());
         files.extend(paths.filter(|path| path.is_file()));
     }
     if files.is_empty() {
-        files.push(SYSTEM.into());
+        files.push(SYSTEM_CA_BUNDLE.into());
     }
     let mut roots = RootCertStore::empty();
     for file in &files {
@@ -135,27 +135,27 @@ fn judge(args: &TlsOptions, provider: &Arc<CryptoProvider>) -> Outcome<Judge> {
     }
     let trusted =
         WebPkiServerVerifier::builder_with_provider(Arc::new(roots), Arc::clone(provider)).build();
-    let trusted = trusted.map_err(|error| wrong(&files[0], &error.to_string()))?;
-    Ok(Judge { trusted: Some(trusted), checks_name, algorithms })
+    let trusted = trusted.map_err(|error| file_error(&files[0], &error.to_string()))?;
+    Ok(CertVerifier { trusted: Some(trusted), checks_name, algorithms })
 }
 
-impl ServerCertVerifier for Judge {
+impl ServerCertVerifier for CertVerifier {
     fn verify_server_cert(
         &self,
         node: &CertificateDer<'_>,
-        others: &[CertificateDer<'_>],
+        intermediates: &[CertificateDer<'_>],
         name: &ServerName<'_>,
         ocsp: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
         let Some(trusted) = &self.trusted else { return Ok(ServerCertVerified::assertion()) };
-        match trusted.verify_server_cert(node, others, name, ocsp, now) {
+        match trusted.verify_server_cert(node, intermediates, name, ocsp, now) {
             // Nodes are usually addressed by IP. The name is checked last, so the chain is valid
             // here.
             Err(Error::InvalidCertificate(
                 CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. },
             )) if !self.checks_name => Ok(ServerCertVerified::assertion()),
-            judgement => judgement,
+            result => result,
         }
     }
 
@@ -182,19 +182,19 @@ impl ServerCertVerifier for Judge {
     }
 }
 
-fn certificates(path: &Path) -> Outcome<Vec<CertificateDer<'static>>> {
+fn certificates(path: &Path) -> CliResult<Vec<CertificateDer<'static>>> {
     let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&read(path)?).collect();
-    let found = found.map_err(|error| wrong(path, &error.to_string()))?;
+    let found = found.map_err(|error| file_error(path, &error.to_string()))?;
     if found.is_empty() {
-        return Err(wrong(path, "no PEM certificate found"));
+        return Err(file_error(path, "no PEM certificate found"));
     }
     Ok(found)
 }
 
-fn read(path: &Path) -> Outcome<Vec<u8>> {
-    fs::read(path).map_err(|error| wrong(path, &error.to_string()))
+fn read(path: &Path) -> CliResult<Vec<u8>> {
+    fs::read(path).map_err(|error| file_error(path, &error.to_string()))
 }
 
-fn wrong(path: &Path, problem: &str) -> Failure {
-    Failure::refused(format!("{}: {problem}", path.display()))
+fn file_error(path: &Path, error: &str) -> Failure {
+    Failure::refused(format!("{}: {error}", path.display()))
 }

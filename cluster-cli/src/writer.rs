@@ -19,19 +19,19 @@ use tokio::time::{Instant, sleep};
 use crate::{
     args::Side,
     endpoint::Endpoint,
-    failure::{Failure, Outcome},
-    login::Login,
+    failure::{Failure, CliResult},
+    login::Credentials,
     manifest::crc64_hex,
-    survey::{self, Survey},
+    diagnostics::{self, ClusterStatus},
     view::{Member, Shard, View},
-    wire::Connection,
+    connection::Connection,
 };
 
 /// The timeout for one pipelined batch, which may contain large values.
-pub const PATIENCE: Duration = Duration::from_mins(2);
+pub const BATCH_TIMEOUT: Duration = Duration::from_mins(2);
 
 /// How long a shard may be without a leader.
-const LEADERLESS_MAX: Duration = Duration::from_mins(1);
+const LEADERLESS_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// Errors after which another try may succeed, by their prefixes.
 const TRANSIENT: [&str; 12] = [
@@ -72,31 +72,31 @@ pub struct Request {
 
 impl Request {
     /// Creates a request that is routed by `key`.
-    pub fn about(key: &[u8], db: u16, words: &[&[u8]]) -> Request {
+    pub fn for_key(key: &[u8], db: u16, args: &[&[u8]]) -> Request {
         let slot = key_slot(key).get();
-        match words {
+        match args {
             [b"RESTORE", _, _, payload, ..] if payload.len() > CHUNK_BYTES => {
-                let large_restore = words.iter().map(|word| word.to_vec()).collect();
+                let large_restore = args.iter().map(|word| word.to_vec()).collect();
                 Request { db, slot, bytes: Vec::new(), large_restore, tolerated: None }
             }
-            _ => Request { slot, ..Request::of_any(db, words) },
+            _ => Request { slot, ..Request::keyless(db, args) },
         }
     }
 
     /// Creates a request without a key, which any leader accepts.
-    pub fn of_any(db: u16, words: &[&[u8]]) -> Request {
-        let mut bytes = Vec::with_capacity(words.iter().map(|word| word.len() + 16).sum());
-        encode_command(&mut bytes, words.iter().copied());
+    pub fn keyless(db: u16, args: &[&[u8]]) -> Request {
+        let mut bytes = Vec::with_capacity(args.iter().map(|word| word.len() + 16).sum());
+        encode_command(&mut bytes, args.iter().copied());
         Request { db, slot: 0, bytes, large_restore: Vec::new(), tolerated: None }
     }
 
     /// The command, its first argument and its database, for an error message.
     fn describe(&self) -> String {
         let request = Reply::parse(&self.bytes).ok().flatten().map(|(request, _)| request);
-        let words = request.as_ref().and_then(Reply::as_slice).unwrap_or_default();
-        let words = words.iter().take(2).filter_map(Reply::as_bytes);
-        let words: Vec<String> = words.map(|word| word.escape_ascii().to_string()).collect();
-        format!("{:.200} (database {})", words.join(" "), self.db)
+        let args = request.as_ref().and_then(Reply::as_slice).unwrap_or_default();
+        let args = args.iter().take(2).filter_map(Reply::as_bytes);
+        let args: Vec<String> = args.map(|word| word.escape_ascii().to_string()).collect();
+        format!("{:.200} (database {})", args.join(" "), self.db)
     }
 
     /// Tolerates `ERR no such key`, for a key that may have expired.
@@ -108,7 +108,7 @@ impl Request {
 /// A pipelining, retrying writer to a cluster.
 pub struct Writer {
     seed: Endpoint,
-    login: Login,
+    login: Credentials,
     view: View,
     links: BTreeMap<Endpoint, Link>,
     /// Rotates the node that is asked first, so that one with a stale view cannot stall the writer.
@@ -124,16 +124,16 @@ struct Link {
 }
 
 /// A request or reply with its index in the batch.
-type Placed<T> = (usize, T);
+type Indexed<T> = (usize, T);
 
 impl Writer {
     /// Creates a writer for the cluster of `seed`, with `view` as the initial topology.
-    pub fn new(seed: &Endpoint, login: Login, view: View) -> Writer {
+    pub fn new(seed: &Endpoint, login: Credentials, view: View) -> Writer {
         Writer { seed: seed.clone(), login, view, links: BTreeMap::new(), lookups: 0 }
     }
 
     /// Opens a separate connection to any reachable node.
-    pub async fn connect(&self) -> Outcome<Connection> {
+    pub async fn connect(&self) -> CliResult<Connection> {
         let mut outcome = self.connect_to(&self.seed).await;
         for member in self.view.members() {
             if outcome.is_err() {
@@ -144,7 +144,7 @@ impl Writer {
     }
 
     /// Opens a separate connection to one node.
-    pub async fn connect_to(&self, node: &Endpoint) -> Outcome<Connection> {
+    pub async fn connect_to(&self, node: &Endpoint) -> CliResult<Connection> {
         Connection::open_as(node, &self.login).await
     }
 
@@ -155,29 +155,29 @@ impl Writer {
 
     /// Collects the status of the target, which must be a Quoris cluster, through any reachable
     /// node.
-    pub async fn survey(&mut self) -> Outcome<Survey> {
-        self.look_again().await;
-        survey::take(&self.connect().await?.endpoint(), self.login.password()).await
+    pub async fn cluster_status(&mut self) -> CliResult<ClusterStatus> {
+        self.refresh_view().await;
+        diagnostics::collect(&self.connect().await?.endpoint(), self.login.password()).await
     }
 
     /// Sends the requests to their leaders, retrying transient errors, and returns the replies in
     /// request order. Any other error reply fails the call.
-    pub async fn deliver(&mut self, requests: Vec<Request>) -> Outcome<Vec<Reply>> {
+    pub async fn deliver(&mut self, requests: Vec<Request>) -> CliResult<Vec<Reply>> {
         let (mut replies, mut batch, mut batch_bytes) = (Vec::new(), Vec::new(), 0);
         for mut request in requests {
             let large = std::mem::take(&mut request.large_restore);
-            let words: Vec<&[u8]> = large.iter().map(Vec::as_slice).collect();
-            let is_chunked = !words.is_empty() && self.is_quoris();
+            let args: Vec<&[u8]> = large.iter().map(Vec::as_slice).collect();
+            let is_chunked = !args.is_empty() && self.is_quoris();
             if is_chunked || batch_bytes >= BATCH_BYTES {
                 replies.extend(self.deliver_batch(std::mem::take(&mut batch)).await?);
                 batch_bytes = 0;
             }
             if is_chunked {
-                replies.push(self.restore_in_chunks(request.db, &words).await?);
+                replies.push(self.restore_in_chunks(request.db, &args).await?);
                 continue;
             }
-            if !words.is_empty() {
-                encode_command(&mut request.bytes, words.into_iter());
+            if !args.is_empty() {
+                encode_command(&mut request.bytes, args.into_iter());
             }
             batch_bytes += request.bytes.len();
             batch.push(request);
@@ -187,10 +187,10 @@ impl Writer {
     }
 
     /// `args` is the command `RESTORE key ttl payload [option ...]`.
-    async fn restore_in_chunks(&mut self, db: u16, words: &[&[u8]]) -> Outcome<Reply> {
-        let (key, ttl, payload, options) = (words[1], words[2], words[3], &words[4..]);
+    async fn restore_in_chunks(&mut self, db: u16, args: &[&[u8]]) -> CliResult<Reply> {
+        let (key, ttl, payload, options) = (args[1], args[2], args[3], &args[4..]);
         let chunks_key = chunks_key(key);
-        let request = |words: &[&[u8]]| Request::about(key, db, words);
+        let request = |args: &[&[u8]]| Request::for_key(key, db, args);
         let upload = async {
             for _ in 0..UPLOAD_ATTEMPTS {
                 self.deliver_batch(vec![request(&[b"UNLINK", &chunks_key])]).await?;
@@ -204,8 +204,8 @@ impl Writer {
                     }
                     self.deliver_batch(batch).await?;
                 }
-                let words = [&[b"RESTORE-CHUNKS", key, ttl, &chunks_key], options].concat();
-                let last = Request { tolerated: Some(MISSING_CHUNKS), ..request(&words) };
+                let args = [&[b"RESTORE-CHUNKS", key, ttl, &chunks_key], options].concat();
+                let last = Request { tolerated: Some(MISSING_CHUNKS), ..request(&args) };
                 let reply = self.deliver_batch(vec![last]).await?.remove(0);
                 if reply.as_error().is_none() {
                     return Ok(reply);
@@ -222,35 +222,35 @@ impl Writer {
         Err(Failure::unfinished(format!("large key {}: {failure}", key.escape_ascii())))
     }
 
-    async fn deliver_batch(&mut self, requests: Vec<Request>) -> Outcome<Vec<Reply>> {
+    async fn deliver_batch(&mut self, requests: Vec<Request>) -> CliResult<Vec<Reply>> {
         let mut first_failure = None;
         let mut replies: Vec<Reply> = requests.iter().map(|_| Reply::Null).collect();
-        let mut requests: Vec<Placed<Request>> = requests.into_iter().enumerate().collect();
+        let mut requests: Vec<Indexed<Request>> = requests.into_iter().enumerate().collect();
         let mut backoff = None;
         while !requests.is_empty() {
-            let mut shares: BTreeMap<Endpoint, Vec<Placed<Request>>> = BTreeMap::new();
-            for (place, request) in requests {
-                shares.entry(self.leader_of(request.slot)).or_default().push((place, request));
+            let mut by_leader: BTreeMap<Endpoint, Vec<Indexed<Request>>> = BTreeMap::new();
+            for (index, request) in requests {
+                by_leader.entry(self.leader_of(request.slot)).or_default().push((index, request));
             }
-            let sent = shares.into_iter().map(|(address, share)| {
+            let sent = by_leader.into_iter().map(|(address, batch)| {
                 let link = self.links.remove(&address);
-                send(address, link, share, &self.login)
+                send(address, link, batch, &self.login)
             });
             let (mut left, mut reason) = (Vec::new(), None);
             for sent in join_all(sent).await {
-                let Sent { address, link, done, undone, problem } = sent?;
+                let SendResult { address, link, done, to_retry: undone, problem } = sent?;
                 self.links.extend(link.map(|link| (address, link)));
-                done.into_iter().for_each(|(place, reply)| replies[place] = reply);
+                done.into_iter().for_each(|(index, reply)| replies[index] = reply);
                 left.extend(undone);
                 reason = problem.or(reason);
             }
             requests = left;
             if let Some(reason) = reason {
-                if first_failure.get_or_insert_with(Instant::now).elapsed() >= LEADERLESS_MAX {
+                if first_failure.get_or_insert_with(Instant::now).elapsed() >= LEADERLESS_TIMEOUT {
                     return Err(Failure::unfinished(format!("{reason}; run it again")));
                 }
                 sleep(backoff.get_or_insert_with(crate::retry::backoff).next_delay()).await;
-                self.look_again().await;
+                self.refresh_view().await;
             }
         }
         Ok(replies)
@@ -265,7 +265,7 @@ impl Writer {
     }
 
     /// Refreshes the topology from the first node that knows a leader for every shard with slots.
-    async fn look_again(&mut self) {
+    async fn refresh_view(&mut self) {
         let mut known: Vec<Endpoint> = self.view.members().map(Member::endpoint).collect();
         known.push(self.seed.clone());
         self.lookups = (self.lookups + 1) % known.len();
@@ -296,48 +296,48 @@ fn is_transient(error: &str) -> bool {
 }
 
 /// The result of sending one leader's part of a batch.
-struct Sent {
+struct SendResult {
     address: Endpoint,
     link: Option<Link>,
-    done: Vec<Placed<Reply>>,
-    undone: Vec<Placed<Request>>,
+    done: Vec<Indexed<Reply>>,
+    to_retry: Vec<Indexed<Request>>,
     problem: Option<String>,
 }
 
 async fn send(
     address: Endpoint,
     link: Option<Link>,
-    share: Vec<Placed<Request>>,
-    login: &Login,
-) -> Outcome<Sent> {
+    batch: Vec<Indexed<Request>>,
+    login: &Credentials,
+) -> CliResult<SendResult> {
     let link = if let Some(link) = link {
         Ok(link)
     } else {
         let node = Connection::open_as(&address, login).await;
         node.map(|node| Link { node, db: 0, databases: BTreeSet::from([0]) })
     };
-    let in_vain = |address, undone, problem: Failure| {
+    let retry_all = |address, undone, problem: Failure| {
         let problem = Some(problem.to_string());
-        Ok(Sent { address, link: None, done: Vec::new(), undone, problem })
+        Ok(SendResult { address, link: None, done: Vec::new(), to_retry: undone, problem })
     };
     let mut link = match link {
         Ok(link) => link,
-        Err(problem) => return in_vain(address, share, problem),
+        Err(problem) => return retry_all(address, batch, problem),
     };
     // A pipelined `SELECT` that fails would send the requests after it to the wrong database.
-    for (_, request) in &share {
+    for (_, request) in &batch {
         if link.databases.contains(&request.db) {
             continue;
         }
-        let error = match link.node.ask(&["SELECT", &request.db.to_string()]).await {
+        let error = match link.node.call_raw(&["SELECT", &request.db.to_string()]).await {
             Ok(reply) => reply.as_error().map(str::to_owned),
-            Err(problem) => return in_vain(address, share, problem),
+            Err(problem) => return retry_all(address, batch, problem),
         };
         if let Some(text) = error {
             let db = request.db;
             let problem = Failure::unfinished(format!("{address} refused database {db}: {text}"));
             return if is_transient(&text) {
-                in_vain(address, share, problem)
+                retry_all(address, batch, problem)
             } else {
                 Err(problem)
             };
@@ -347,39 +347,39 @@ async fn send(
     }
     let mut bytes = Vec::new();
     // For each reply, whether it belongs to an inserted `SELECT`.
-    let mut is_turn = Vec::new();
-    for (_, request) in &share {
+    let mut is_select = Vec::new();
+    for (_, request) in &batch {
         if link.db != request.db {
             let number = request.db.to_string();
             encode_command(&mut bytes, [&b"SELECT"[..], number.as_bytes()].into_iter());
-            is_turn.push(true);
+            is_select.push(true);
             link.db = request.db;
         }
         bytes.extend_from_slice(&request.bytes);
-        is_turn.push(false);
+        is_select.push(false);
     }
-    let replies = match link.node.pipeline(&bytes, is_turn.len(), PATIENCE).await {
+    let replies = match link.node.pipeline(&bytes, is_select.len(), BATCH_TIMEOUT).await {
         Ok(replies) => replies,
-        Err(problem) => return in_vain(address, share, problem),
+        Err(problem) => return retry_all(address, batch, problem),
     };
     let mut sent =
-        Sent { address, link: Some(link), done: Vec::new(), undone: Vec::new(), problem: None };
-    let mut share = share.into_iter();
-    for (reply, is_turn) in replies.into_iter().zip(is_turn) {
+        SendResult { address, link: Some(link), done: Vec::new(), to_retry: Vec::new(), problem: None };
+    let mut batch = batch.into_iter();
+    for (reply, is_select) in replies.into_iter().zip(is_select) {
         let text = reply.as_error();
-        let request = if is_turn { None } else { share.next() };
+        let request = if is_select { None } else { batch.next() };
         let tolerated = request.as_ref().and_then(|(_, request)| request.tolerated);
         let text = text.filter(|text| Some(*text) != tolerated);
-        if let Some(text) = text.filter(|text| is_turn || !is_transient(text)) {
+        if let Some(text) = text.filter(|text| is_select || !is_transient(text)) {
             let what = request.map_or_else(|| "SELECT".to_owned(), |(_, it)| it.describe());
             return Err(Failure::unfinished(format!("{} refused {what}: {text}", sent.address)));
         }
-        let Some((place, request)) = request else { continue };
+        let Some((index, request)) = request else { continue };
         if let Some(text) = text {
             sent.problem = Some(format!("{}: {text}", sent.address));
-            sent.undone.push((place, request));
+            sent.to_retry.push((index, request));
         } else {
-            sent.done.push((place, reply));
+            sent.done.push((index, reply));
         }
     }
     Ok(sent)

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::{env, fs};
 
 /// Content types of the embedded files, by extension.
-const TYPES: [(&str, &str); 5] = [
+const CONTENT_TYPES: [(&str, &str); 5] = [
     ("html", "text/html; charset=utf-8"),
     ("js", "text/javascript; charset=utf-8"),
     ("css", "text/css; charset=utf-8"),
@@ -14,7 +14,7 @@ const TYPES: [(&str, &str); 5] = [
     ("txt", "text/plain; charset=utf-8"),
 ];
 
-const MISSING: &str = "<!doctype html><html lang=en><meta charset=utf-8><title>Quoris</title>\
+const PLACEHOLDER_PAGE: &str = "<!doctype html><html lang=en><meta charset=utf-8><title>Quoris</title>\
     <h1>This node was built without its dashboard</h1>\
     <p>Building it requires Node.js and npm: run <code>make dashboard</code>, then rebuild the node. \
     <a href=/metrics>Metrics</a> and <a href=/readyz>health</a> are still available.";
@@ -27,7 +27,7 @@ fn main() {
     let mut files: Vec<(PathBuf, &str)> = entries
         .filter_map(|path| {
             let extension = path.extension()?.to_str()?;
-            let (_, kind) = TYPES.iter().find(|(known, _)| *known == extension)?;
+            let (_, kind) = CONTENT_TYPES.iter().find(|(known, _)| *known == extension)?;
             Some((path, *kind))
         })
         .collect();
@@ -41,7 +41,7 @@ fn main() {
     }
     if files.is_empty() {
         let _ =
-            writeln!(source, "    (\"/index.html\", {:?}, {MISSING:?}.as_bytes()),", TYPES[0].1);
+            writeln!(source, "    (\"/index.html\", {:?}, {PLACEHOLDER_PAGE:?}.as_bytes()),", CONTENT_TYPES[0].1);
     }
     source.push_str("];\n");
     let out = PathBuf::from(env::var("OUT_DIR").expect("cargo sets it"));

@@ -6,7 +6,7 @@ use std::rc::Rc;
 
 /// An operation that a client invoked.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub enum Ask {
+pub enum Invocation {
     /// Read a register.
     Read,
     /// Write a value into a register.
@@ -44,7 +44,7 @@ pub enum Ask {
         at_ms: u64,
     },
     /// Increment a lock's fencing counter.
-    Draw,
+    NextFencingToken,
     /// Push an item onto a queue.
     Push {
         /// The index of the queue.
@@ -77,7 +77,7 @@ pub enum Ask {
 
 /// The result of an operation, as its client observed it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Told {
+pub enum Completion {
     /// The operation succeeded.
     Ok,
     /// The register's value, if it has one.
@@ -89,12 +89,12 @@ pub enum Told {
     Lists(Vec<Vec<u64>>),
     Balances(Vec<i64>),
     /// The client acquired the lock.
-    Held {
+    Acquired {
         /// When the reply arrived, in milliseconds since the start of the run.
         from_ms: u64,
     },
     /// The new value of the fencing counter.
-    Number(u64),
+    FencingToken(u64),
     /// The index of the source list and the popped item, or `None` if there was no item.
     Popped(Option<(usize, u64)>),
     /// Stream entries that were delivered to or claimed by the consumer.
@@ -113,7 +113,7 @@ pub enum Told {
         consumers: Vec<Vec<String>>,
     },
     /// The client disconnected before the reply to a pop; an item may have been popped for it.
-    Gone {
+    Disconnected {
         /// When it disconnected, in milliseconds since the start of the run.
         at_ms: u64,
     },
@@ -128,12 +128,12 @@ pub enum Told {
 pub struct Operation {
     pub client: u32,
     pub key: String,
-    pub ask: Ask,
+    pub invocation: Invocation,
     /// The logical time of the call. All calls and returns of a run are totally ordered.
     pub called: u64,
     /// The logical time of the return, or `u64::MAX` if the outcome is unknown.
     pub returned: u64,
-    pub told: Told,
+    pub completion: Completion,
 }
 
 /// A handle to the history shared by all clients of a run.
@@ -149,30 +149,30 @@ struct Inner {
 /// An operation that has been called and has not returned.
 #[derive(Debug)]
 #[must_use = "the outcome stays unknown until it is recorded"]
-pub struct Pending(usize);
+pub struct PendingOperation(usize);
 
 impl History {
     /// Records a call. Its outcome is unknown until [`History::complete`] is called.
-    pub fn call(&self, client: u32, key: &str, ask: Ask) -> Pending {
+    pub fn call(&self, client: u32, key: &str, invocation: Invocation) -> PendingOperation {
         let mut inner = self.0.borrow_mut();
         inner.clock += 1;
         let called = inner.clock;
         let key = key.to_owned();
-        let told = Told::Unknown;
-        inner.operations.push(Operation { client, key, ask, called, returned: u64::MAX, told });
-        Pending(inner.operations.len() - 1)
+        let completion = Completion::Unknown;
+        inner.operations.push(Operation { client, key, invocation, called, returned: u64::MAX, completion });
+        PendingOperation(inner.operations.len() - 1)
     }
 
     /// Records the result of a pending operation.
-    pub fn returned(&self, pending: &Pending, told: Told) {
+    pub fn complete(&self, pending: &PendingOperation, completion: Completion) {
         let mut inner = self.0.borrow_mut();
         inner.clock += 1;
         let now = inner.clock;
         let operation = &mut inner.operations[pending.0];
-        if told != Told::Unknown {
+        if completion != Completion::Unknown {
             operation.returned = now;
         }
-        operation.told = told;
+        operation.completion = completion;
     }
 
     /// Returns all operations in call order.

@@ -28,20 +28,20 @@
 compile_error!("build with --cfg tokio_unstable, as .cargo/config.toml of this repository does");
 
 mod client;
-mod damage;
+mod corruption;
 mod faults;
-mod forming;
+mod bootstrap;
 pub mod history;
 pub mod invariants;
 mod machine;
 mod panics;
 pub mod random;
 pub mod scenario;
-mod stage;
-pub mod theme;
+mod harness;
+pub mod profile;
 mod trace;
 mod transport;
 pub mod workload;
-mod world;
+mod nodes;
 
 pub use scenario::{Report, Scenario};

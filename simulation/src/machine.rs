@@ -11,26 +11,26 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use quoris_config::Config;
-use quoris_consensus::{Durability, Offload, Syncers};
+use quoris_consensus::{Durability, Offload, SyncerFactory};
 use quoris_gateway::Gateway;
 use quoris_server::Node;
-use quoris_storage::{Compaction, DataDir, MemoryDisk, Syncer, Unsynced, open_meta};
-use quoris_world::journal::NoJournal;
-use quoris_world::{Clock, Entropy, Exit, World};
+use quoris_storage::{Compaction, DataDir, MemoryDisk, Syncer, PendingSync, open_meta};
+use quoris_world::event_log::NoopEventLog;
+use quoris_world::{Clock, Entropy, Exit, Env};
 use tokio::sync::{Notify, mpsc};
 use tokio::task::spawn_local;
 use tokio::time::sleep;
 
-use crate::damage::Damage;
-use crate::faults::losses;
+use crate::corruption::Corruption;
+use crate::faults::file_loss;
 use crate::random::Random;
 use crate::transport::SimulatedTcp;
-use crate::world::{BUS_PORT, PORT};
+use crate::nodes::{BUS_PORT, PORT};
 
 /// The wall clock time at the start of every run, in milliseconds since the Unix epoch.
-const BEGINNING_MS: u64 = 1_700_000_000_000;
+const START_TIME_MS: u64 = 1_700_000_000_000;
 /// The maximum fsync latency of a healthy disk.
-const SYNC_MS: u64 = 3;
+const SYNC_LATENCY_MAX_MS: u64 = 3;
 
 /// The state of a machine, which persists across node restarts.
 #[derive(Default)]
@@ -40,7 +40,7 @@ pub struct Machine {
     pub ip: String,
     pub disk: MemoryDisk,
     /// The injected disk corruption, if any.
-    pub damage: RefCell<Option<Damage>>,
+    pub corruption: RefCell<Option<Corruption>>,
     /// Files were removed or rolled back, and the node has not started successfully since.
     pub has_lost_files: Cell<bool>,
     /// The injected latency of each log fsync, in milliseconds; 0 for a healthy disk.
@@ -50,7 +50,7 @@ pub struct Machine {
     /// The `cluster-node-timeout` for the next start.
     pub timeout_ms: Cell<u64>,
     /// The highest engine version that the installed release supports.
-    pub release: Cell<u32>,
+    pub engine_version: Cell<u32>,
     /// The value of the `appendfsync` directive.
     pub appendfsync: &'static str,
     /// The running node's gateway, for inspection.
@@ -58,7 +58,7 @@ pub struct Machine {
     /// Whether the node's process is running.
     pub is_up: Cell<bool>,
     /// Why the node exited on its own; taken by the harness.
-    pub last_words: RefCell<Option<String>>,
+    pub exit_reason: RefCell<Option<String>>,
     /// Triggers a snapshot on the running node.
     pub snapshot: Rc<Notify>,
 }
@@ -73,27 +73,27 @@ impl Machine {
     /// disk fault explains fails the simulation.
     pub async fn run(self: Rc<Self>, random: Random) -> turmoil::Result {
         let faults = self.disk.fault_count();
-        let why = match self.live(random).await {
+        let reason = match self.run_node(random).await {
             Ok(Exit::Shutdown) => return Ok(()),
             Ok(exit) => exit.as_str().to_owned(),
             Err(error) => error.to_string(),
         };
-        let damage = self.damage.take();
-        let is_damaged = damage.is_some_and(|damage| damage.undo(&self.disk));
+        let corruption = self.corruption.take();
+        let is_corrupt = corruption.is_some_and(|corruption| corruption.undo(&self.disk));
         if self.has_lost_files.take() {
-            losses::wipe(&self.disk);
-        } else if self.disk.fault_count() == faults && !is_damaged {
-            return Err(format!("{} exited although its disk is healthy: {why}", self.name).into());
+            file_loss::wipe(&self.disk);
+        } else if self.disk.fault_count() == faults && !is_corrupt {
+            return Err(format!("{} exited although its disk is healthy: {reason}", self.name).into());
         }
-        *self.last_words.borrow_mut() = Some(why);
+        *self.exit_reason.borrow_mut() = Some(reason);
         Ok(())
     }
 
-    async fn live(&self, random: Random) -> Result<Exit, Box<dyn Error>> {
-        let world = self.open_world(random)?;
+    async fn run_node(&self, random: Random) -> Result<Exit, Box<dyn Error>> {
+        let env = self.open_env(random)?;
         loop {
             let node =
-                Node::start(config(&self.ip, self.appendfsync, self.timeout_ms.get()), &world)
+                Node::start(config(&self.ip, self.appendfsync, self.timeout_ms.get()), &env)
                     .await?;
             self.has_lost_files.set(false);
             *self.running.borrow_mut() = Rc::downgrade(node.gateway());
@@ -107,24 +107,24 @@ impl Machine {
         }
     }
 
-    fn open_world(&self, mut random: Random) -> Result<World<SimulatedTcp>, Box<dyn Error>> {
+    fn open_env(&self, mut random: Random) -> Result<Env<SimulatedTcp>, Box<dyn Error>> {
         let disk = self.disk.mount();
         let dir = PathBuf::from("/data");
         let syncers = syncers(&self.sync_ms, random.next_u64());
         let entropy = SeededEntropy(RefCell::new(random));
         let data = DataDir::open(&disk, &dir, entropy.next_id())?;
         let meta = open_meta(&disk, &data, Compaction::Inline)?;
-        Ok(World {
+        Ok(Env {
             transport: SimulatedTcp,
             disk,
             meta: Arc::new(meta),
             data: Rc::new(data),
             clock: self.clock.clone(),
             entropy: Rc::new(entropy),
-            journal: Rc::new(NoJournal),
+            event_log: Rc::new(NoopEventLog),
             syncers,
             offload: Offload::Inline,
-            engine_version: self.release.get(),
+            engine_version: self.engine_version.get(),
         })
     }
 }
@@ -133,7 +133,7 @@ async fn take_snapshots(node: Weak<Gateway>, wanted: Rc<Notify>) {
     loop {
         wanted.notified().await;
         let Some(node) = node.upgrade() else { return };
-        let group = node.shard.joined().map(|group| group.clone());
+        let group = node.shard.try_group().map(|group| group.clone());
         // A node that is starting or stopping has no Raft group.
         if let Some(group) = group {
             let _ = group.trigger_snapshot().await;
@@ -143,7 +143,7 @@ async fn take_snapshots(node: Weak<Gateway>, wanted: Rc<Notify>) {
 
 /// Creates syncers that fsync after a simulated delay, like a background thread, so that a crash
 /// can hit unsynced data.
-fn syncers(sync_ms: &Arc<AtomicU64>, seed: u64) -> Syncers {
+fn syncers(sync_ms: &Arc<AtomicU64>, seed: u64) -> SyncerFactory {
     let (sync_ms, seed) = (Arc::clone(sync_ms), Arc::new(AtomicU64::new(seed)));
     Arc::new(move |durability: Durability| -> io::Result<Syncer> {
         if durability != Durability::Always {
@@ -156,18 +156,18 @@ fn syncers(sync_ms: &Arc<AtomicU64>, seed: u64) -> Syncers {
             while let Some(job) = waiting.recv().await {
                 let mut batch = vec![job];
                 let time = match sync_ms.load(Ordering::Relaxed) {
-                    0 => random.below(SYNC_MS + 1),
+                    0 => random.below(SYNC_LATENCY_MAX_MS + 1),
                     slow => slow,
                 };
                 sleep(Duration::from_millis(time)).await;
                 while let Ok(job) = waiting.try_recv() {
                     batch.push(job);
                 }
-                Unsynced::run(batch);
+                PendingSync::run(batch);
             }
         });
         // Sending fails only after the node has stopped.
-        Ok(Syncer::by(move |job| drop(jobs.send(job))))
+        Ok(Syncer::external(move |job| drop(jobs.send(job))))
     })
 }
 
@@ -234,7 +234,7 @@ impl SimulatedClock {
 impl Clock for SimulatedClock {
     fn unix_ms(&self) -> u64 {
         let passed = turmoil::sim_elapsed().unwrap_or_default().as_millis() as u64;
-        (BEGINNING_MS + passed).saturating_add_signed(self.ahead_ms.get())
+        (START_TIME_MS + passed).saturating_add_signed(self.ahead_ms.get())
     }
 
     fn boot_time(&self) -> Duration {

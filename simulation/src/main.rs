@@ -9,7 +9,7 @@ use std::{env, thread};
 
 use clap::{Parser, ValueEnum};
 use quoris_simulation::Scenario;
-use quoris_simulation::theme::Theme;
+use quoris_simulation::profile::FaultProfile;
 use quoris_simulation::workload::Workload;
 
 /// Run whole clusters in a deterministic simulation
@@ -24,7 +24,7 @@ struct Options {
     from: u64,
     /// Fault profile [default: chosen by the seed]
     #[arg(long)]
-    profile: Option<Theme>,
+    profile: Option<FaultProfile>,
     /// Number of three-node shards [default: set by the fault profile]
     #[arg(long)]
     shards: Option<usize>,
@@ -47,16 +47,16 @@ struct Options {
 
 fn main() -> ExitCode {
     let options = Options::parse();
-    let failed = if options.seeds == 1 { run_here(&options) } else { run_apart(&options) };
+    let failed = if options.seeds == 1 { run_single_seed(&options) } else { run_in_parallel(&options) };
     let Some(seed) = failed else { return ExitCode::SUCCESS };
-    let theme = options.profile.as_ref().and_then(ValueEnum::to_possible_value);
-    let theme = theme.map(|theme| format!(" PROFILE={}", theme.get_name())).unwrap_or_default();
-    println!("to replay: make sim SEEDS=1 FROM={seed}{theme}");
+    let profile = options.profile.as_ref().and_then(ValueEnum::to_possible_value);
+    let profile = profile.map(|profile| format!(" PROFILE={}", profile.get_name())).unwrap_or_default();
+    println!("to replay: make sim SEEDS=1 FROM={seed}{profile}");
     ExitCode::FAILURE
 }
 
 /// Runs one seed in this process and returns it if it failed.
-fn run_here(options: &Options) -> Option<u64> {
+fn run_single_seed(options: &Options) -> Option<u64> {
     let report = scenario(options, options.from).run();
     if options.trace {
         print!("{}", report.trace);
@@ -72,7 +72,7 @@ fn run_here(options: &Options) -> Option<u64> {
 /// Runs each seed in its own process, so that runs share no state, with one process per core.
 /// Returns the lowest failing seed.
 #[expect(clippy::disallowed_methods, reason = "nothing is simulated in this process")]
-fn run_apart(options: &Options) -> Option<u64> {
+fn run_in_parallel(options: &Options) -> Option<u64> {
     let (next, (sender, results)) = (AtomicU64::new(options.from), mpsc::channel());
     let end = options.from + options.seeds;
     let (mut failed, mut operations) = (Vec::new(), 0);
@@ -82,18 +82,18 @@ fn run_apart(options: &Options) -> Option<u64> {
             scope.spawn(move || {
                 loop {
                     let seed = next.fetch_add(1, Ordering::Relaxed);
-                    if seed >= end || sender.send((seed, run_in_process(seed))).is_err() {
+                    if seed >= end || sender.send((seed, run_in_subprocess(seed))).is_err() {
                         return;
                     }
                 }
             });
         }
         drop(sender);
-        for (seed, (is_well, told)) in results {
-            let (events, summary) = told.split_once(SUMMARY).unwrap_or((&told, "0"));
+        for (seed, (passed, output)) in results {
+            let (events, summary) = output.split_once(SUMMARY).unwrap_or((&output, "0"));
             print!("{events}");
             operations += summary.split(' ').next().and_then(|it| it.parse().ok()).unwrap_or(0);
-            if !is_well {
+            if !passed {
                 failed.push(seed);
                 if options.failures == Some(failed.len()) {
                     next.store(end, Ordering::Relaxed);
@@ -113,7 +113,7 @@ fn summarize(seeds: u64, operations: usize, failed: usize) {
 }
 
 /// Runs one seed in a child process. Returns whether it passed, and its output.
-fn run_in_process(seed: u64) -> (bool, String) {
+fn run_in_subprocess(seed: u64) -> (bool, String) {
     let program = env::current_exe().expect("a running program has a path");
     // Later flags override earlier ones.
     let output = Command::new(program)
@@ -134,10 +134,10 @@ fn run_in_process(seed: u64) -> (bool, String) {
 fn scenario(options: &Options, seed: u64) -> Scenario {
     Scenario {
         seed,
-        theme: options.profile,
+        profile: options.profile,
         shards: options.shards,
-        only: options.workload,
-        disks_are_honest: !options.lying_disks,
-        clients_are_careful: !options.careless_clients,
+        workload: options.workload,
+        fsync_works: !options.lying_disks,
+        clients_retry_safely: !options.careless_clients,
     }
 }

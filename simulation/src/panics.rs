@@ -6,26 +6,26 @@ use std::panic;
 use std::sync::Once;
 
 thread_local! {
-    static LAST: RefCell<Option<String>> = const { RefCell::new(None) };
+    static FIRST_PANIC: RefCell<Option<String>> = const { RefCell::new(None) };
 }
 
 /// Starts recording panics on this thread and clears any earlier record.
-pub fn watch() {
+pub fn start_recording() {
     static HOOK: Once = Once::new();
     HOOK.call_once(|| {
-        let before = panic::take_hook();
-        panic::set_hook(Box::new(move |what| {
+        let previous_hook = panic::take_hook();
+        panic::set_hook(Box::new(move |info| {
             // Keep the first panic, because later ones may be its consequences.
-            LAST.with_borrow_mut(|last| last.get_or_insert_with(|| what.to_string()).len());
-            before(what);
+            FIRST_PANIC.with_borrow_mut(|first| first.get_or_insert_with(|| info.to_string()).len());
+            previous_hook(info);
         }));
     });
-    LAST.set(None);
+    FIRST_PANIC.set(None);
 }
 
 /// Takes the message of the first panic since the previous call, if any.
-pub fn last() -> Option<String> {
-    LAST.take()
+pub fn take() -> Option<String> {
+    FIRST_PANIC.take()
 }
 
 #[cfg(test)]
@@ -33,10 +33,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_panic_that_is_caught_is_still_known() {
-        watch();
+    fn caught_panic_is_recorded() {
+        start_recording();
         assert!(panic::catch_unwind(|| panic!("a task fails")).is_err());
-        assert!(last().is_some_and(|what| what.contains("a task fails")));
-        assert_eq!(last(), None);
+        assert!(take().is_some_and(|info| info.contains("a task fails")));
+        assert_eq!(take(), None);
     }
 }

@@ -4,7 +4,7 @@
 use std::process::{Command, Output};
 
 use quoris_simulation::Scenario;
-use quoris_simulation::theme::Theme;
+use quoris_simulation::profile::FaultProfile;
 use quoris_simulation::workload::Workload;
 
 fn simulate(arguments: &[&str]) -> Output {
@@ -15,7 +15,7 @@ fn simulate(arguments: &[&str]) -> Output {
 }
 
 #[test]
-fn a_seed_gives_the_same_trace_in_two_processes() {
+fn same_seed_gives_same_trace_across_processes() {
     let arguments = ["--seeds", "1", "--from", "4711", "--trace"];
     let (one, other) = (simulate(&arguments), simulate(&arguments));
     assert!(one.status.success(), "{}", String::from_utf8_lossy(&one.stdout));
@@ -24,7 +24,7 @@ fn a_seed_gives_the_same_trace_in_two_processes() {
 }
 
 #[test]
-fn faults_break_no_invariant() {
+fn invariants_hold_under_faults() {
     for seed in 1..=4 {
         let report = Scenario::new(seed).run();
         assert_eq!(report.violation, None, "seed {seed}");
@@ -36,23 +36,23 @@ fn faults_break_no_invariant() {
 /// the `Unsynced` seed, it purges entries that it is sending to a follower that lost part of its
 /// log.
 #[test]
-fn every_theme_breaks_no_invariant() {
-    for (theme, seed) in [
-        (Theme::Storage, 1),
-        (Theme::Moves, 1),
-        (Theme::Members, 67),
-        (Theme::Clocks, 1),
-        (Theme::Upgrades, 1),
-        (Theme::Unsynced, 23),
-        (Theme::Losses, 1),
+fn invariants_hold_in_every_profile() {
+    for (profile, seed) in [
+        (FaultProfile::Storage, 1),
+        (FaultProfile::Moves, 1),
+        (FaultProfile::Members, 67),
+        (FaultProfile::Clocks, 1),
+        (FaultProfile::Upgrades, 1),
+        (FaultProfile::Unsynced, 23),
+        (FaultProfile::Losses, 1),
     ] {
-        let report = Scenario { theme: Some(theme), ..Scenario::new(seed) }.run();
-        assert_eq!(report.violation, None, "{theme:?}");
+        let report = Scenario { profile: Some(profile), ..Scenario::new(seed) }.run();
+        assert_eq!(report.violation, None, "{profile:?}");
     }
 }
 
 #[test]
-fn three_shards_live_through_faults_too() {
+fn invariants_hold_with_three_shards() {
     let report = Scenario { shards: Some(3), ..Scenario::new(1) }.run();
     assert_eq!(report.violation, None);
 }
@@ -60,7 +60,7 @@ fn three_shards_live_through_faults_too() {
 /// These seeds pass when fsync works. Without it, either an acknowledged write is lost, or a
 /// replica stops because it has entries that the others lost.
 #[test]
-fn a_missing_fsync_is_noticed() {
+fn detects_missing_fsync() {
     let output = simulate(&["--seeds", "4", "--from", "1", "--lying-disks"]);
     assert!(!output.status.success(), "no run failed although fsync was disabled");
 }
@@ -69,19 +69,19 @@ fn a_missing_fsync_is_noticed() {
 /// violation. This shows that faults hit in-flight requests and that the checkers detect the
 /// duplicates.
 #[test]
-fn clients_that_ask_again_are_noticed() {
+fn detects_unsafe_client_retries() {
     for workload in [Workload::Queues, Workload::Relays, Workload::Groups, Workload::Scripts] {
         let only = Some(workload);
-        let careless = |seed| Scenario { only, clients_are_careful: false, ..Scenario::new(seed) };
-        let noticed = (1..=10).any(|seed| careless(seed).run().violation.is_some());
-        assert!(noticed, "{workload:?}: no seed showed that something was done twice");
+        let unsafe_retries = |seed| Scenario { workload: only, clients_retry_safely: false, ..Scenario::new(seed) };
+        let detected = (1..=10).any(|seed| unsafe_retries(seed).run().violation.is_some());
+        assert!(detected, "{workload:?}: no seed showed that something was done twice");
     }
 }
 
 #[test]
-fn waiting_claiming_and_scripts_live_through_faults() {
+fn blocking_stream_and_script_workloads_survive_faults() {
     for workload in [Workload::Queues, Workload::Relays, Workload::Groups, Workload::Scripts] {
-        let report = Scenario { only: Some(workload), ..Scenario::new(1) }.run();
+        let report = Scenario { workload: Some(workload), ..Scenario::new(1) }.run();
         assert_eq!(report.violation, None, "{workload:?}");
         assert!(report.operations > 100, "{workload:?}: only {}", report.operations);
     }

@@ -60,14 +60,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn reads_what_it_writes() {
+    fn address_round_trips() {
         for text in ["127.0.0.1:7000", "node-1:6379", "[::1]:65535"] {
             assert_eq!(text.parse::<Address>().expect(text).to_string(), text);
         }
     }
 
     #[test]
-    fn refuses_what_is_no_address() {
+    fn malformed_address_is_rejected() {
         for text in [
             "",
             "7000",

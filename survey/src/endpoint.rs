@@ -14,7 +14,7 @@ use std::{
 
 use serde::{Serialize, Serializer};
 
-use crate::{address::Address, naming::short, survey::Fields};
+use crate::{address::Address, naming::short_id, status::Fields};
 
 /// The IDs that a server reports for itself, 40 hex digits each.
 ///
@@ -110,7 +110,7 @@ impl Endpoint {
                 return Ok(());
             }
             let [expected, found] =
-                [expected, found].map(|id| if id.is_empty() { "none" } else { short(id) });
+                [expected, found].map(|id| if id.is_empty() { "none" } else { short_id(id) });
             Err(WrongNode(format!(
                 "the server at {} has {what} ID {found}, expected {expected}",
                 self.address

@@ -10,8 +10,8 @@
 pub use quoris_topology::health::{GroupHealth, NodeHealth, UnreachablePeer};
 
 use crate::{
-    survey::Survey,
-    table::grouped,
+    status::ClusterStatus,
+    table::format_count,
     view::{Member, Shard},
 };
 
@@ -25,15 +25,15 @@ pub struct Group<'a> {
 
 impl<'a> Group<'a> {
     /// The group of a shard.
-    pub fn shard(survey: &'a Survey, shard: &'a Shard) -> Self {
-        let report = |member: &'a Member| Some((member, &survey.health(&member.id)?.shard));
+    pub fn shard(status: &'a ClusterStatus, shard: &'a Shard) -> Self {
+        let report = |member: &'a Member| Some((member, &status.health(&member.id)?.shard));
         Self { reports: shard.members.iter().filter_map(report).collect() }
     }
 
     /// The topology group, of which every node is a voter or a learner.
-    pub fn topology(survey: &'a Survey) -> Self {
-        let report = |member: &'a Member| Some((member, &survey.health(&member.id)?.topology));
-        Self { reports: survey.view.members().filter_map(report).collect() }
+    pub fn topology(status: &'a ClusterStatus) -> Self {
+        let report = |member: &'a Member| Some((member, &status.health(&member.id)?.topology));
+        Self { reports: status.view.members().filter_map(report).collect() }
     }
 
     /// Whether any member has reported its state.
@@ -96,7 +96,7 @@ pub fn readiness(id: &str, health: &NodeHealth, with_topology: bool) -> Result<(
         }
     }
     if health.shard.lag_entries > LAG_ENTRIES_MAX {
-        return Err(format!("is {} entries behind", grouped(health.shard.lag_entries)));
+        return Err(format!("is {} entries behind", format_count(health.shard.lag_entries)));
     }
     if !health.shard.voters.iter().any(|voter| voter == id) {
         return Err("is not a voter of its shard yet".into());
@@ -107,14 +107,14 @@ pub fn readiness(id: &str, health: &NodeHealth, with_topology: bool) -> Result<(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::survey::fixture::{survey, whole};
+    use crate::status::fixture::{status_from_view, healthy_view};
 
     #[test]
     fn readiness_names_the_first_unmet_condition() {
-        let survey = survey(whole());
-        let id = &survey.answers[1].member.id;
+        let status = status_from_view(healthy_view());
+        let id = &status.nodes[1].member.id;
         let ready = |with_topology, change: fn(&mut NodeHealth)| {
-            let mut health = survey.health(id).expect("it answered").clone();
+            let mut health = status.health(id).expect("it answered").clone();
             change(&mut health);
             readiness(id, &health, with_topology).err().unwrap_or_default()
         };

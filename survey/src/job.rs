@@ -4,13 +4,13 @@ use quoris_resp::Reply;
 use serde::{Serialize, Serializer};
 
 use crate::{
-    Unreadable,
-    reply::Read,
+    MalformedReply,
+    reply::ReplyExt,
     view::{SlotRange, slot_count},
 };
 
 /// The command that lists all active and recently finished jobs.
-pub const STATUS: [&str; 4] = ["CLUSTER", "MIGRATION", "STATUS", "ALL"];
+pub const STATUS_COMMAND: [&str; 4] = ["CLUSTER", "MIGRATION", "STATUS", "ALL"];
 
 /// An active or finished slot migration.
 #[derive(Clone, Debug, PartialEq, Serialize)]
@@ -21,7 +21,7 @@ pub struct Job {
     pub source: String,
     /// The target shard's ID.
     pub dest: String,
-    pub state: State,
+    pub state: JobState,
     /// Starts at 1 and increases each time the transfer restarts.
     pub attempt: u64,
     /// The estimated number of keys in the slots.
@@ -39,7 +39,7 @@ pub struct Job {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum State {
+pub enum JobState {
     /// The source serves the slots while their keys are copied.
     Streaming,
     /// The last keys are in transit, and clients of the slots are waiting.
@@ -53,8 +53,8 @@ pub enum State {
     Other(String),
 }
 
-impl State {
-    fn read(word: String) -> Self {
+impl JobState {
+    fn parse(word: String) -> Self {
         match word.as_str() {
             "streaming" => Self::Streaming,
             "sealed" => Self::Sealed,
@@ -78,7 +78,7 @@ impl State {
     }
 }
 
-impl Serialize for State {
+impl Serialize for JobState {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         serializer.serialize_str(self.name())
     }
@@ -87,13 +87,13 @@ impl Serialize for State {
 impl Job {
     /// Whether the job is in a final state.
     pub fn has_ended(&self) -> bool {
-        matches!(self.state, State::Moved | State::Cancelled)
+        matches!(self.state, JobState::Moved | JobState::Cancelled)
     }
 
     /// Returns the progress, from 0 to 1.
-    pub fn part(&self) -> f64 {
+    pub fn fraction_done(&self) -> f64 {
         match self.state {
-            State::Moved => 1.0,
+            JobState::Moved => 1.0,
             // Changed keys are resent, so `keys_sent` can exceed `keys_total`.
             _ => (self.keys_sent as f64 / self.keys_total.max(1) as f64).min(0.99),
         }
@@ -107,15 +107,15 @@ impl Job {
         (!self.has_ended() && seconds.is_finite()).then_some(seconds.ceil() as u64)
     }
 
-    fn read(reply: &Reply) -> Option<Self> {
+    fn from_reply(reply: &Reply) -> Option<Self> {
         let text = |name: &str| reply.field(name)?.text();
         let number = |name: &str| text(name).and_then(|digits| digits.parse().ok()).unwrap_or(0);
         Some(Self {
             id: text("id")?,
-            slots: read_slots(&text("slots")?)?,
+            slots: parse_slots(&text("slots")?)?,
             source: text("source")?,
             dest: text("dest")?,
-            state: State::read(text("state")?),
+            state: JobState::parse(text("state")?),
             attempt: number("attempt"),
             keys_total: number("keys_total"),
             keys_sent: number("keys_sent"),
@@ -129,7 +129,7 @@ impl Job {
 }
 
 /// Counts the slots of all `jobs`.
-pub fn slots_of<'a>(jobs: impl IntoIterator<Item = &'a Job>) -> usize {
+pub fn total_slots<'a>(jobs: impl IntoIterator<Item = &'a Job>) -> usize {
     jobs.into_iter().map(|job| slot_count(&job.slots)).sum()
 }
 
@@ -137,17 +137,17 @@ pub fn slots_of<'a>(jobs: impl IntoIterator<Item = &'a Job>) -> usize {
 ///
 /// # Errors
 /// Returns an error if a job lacks a required field or has invalid slots.
-pub fn read(reply: &Reply) -> Result<Vec<Job>, Unreadable> {
-    let jobs: Option<Vec<Job>> = reply.items().iter().map(Job::read).collect();
+pub fn parse_jobs(reply: &Reply) -> Result<Vec<Job>, MalformedReply> {
+    let jobs: Option<Vec<Job>> = reply.items().iter().map(Job::from_reply).collect();
     jobs.ok_or_else(|| {
         let text = "cannot parse the reply to CLUSTER MIGRATION STATUS; check that the nodes run the \
          same release";
-        Unreadable(text.to_owned())
+        MalformedReply(text.to_owned())
     })
 }
 
 /// Parses slot ranges such as `0-100 200-300 7`.
-fn read_slots(text: &str) -> Option<Vec<SlotRange>> {
+fn parse_slots(text: &str) -> Option<Vec<SlotRange>> {
     let range = |word: &str| {
         let (first, last) = word.split_once('-').unwrap_or((word, word));
         let range: SlotRange = (first.parse().ok()?, last.parse().ok()?);
@@ -160,7 +160,7 @@ fn read_slots(text: &str) -> Option<Vec<SlotRange>> {
 pub mod fixture {
     //! Sample jobs for tests.
 
-    use super::{Job, State};
+    use super::{Job, JobState};
 
     /// Returns a half-finished job between the given shards.
     pub fn job(id: &str, source: &str, dest: &str) -> Job {
@@ -169,7 +169,7 @@ pub mod fixture {
             slots: vec![(0, 99)],
             source: source.into(),
             dest: dest.into(),
-            state: State::Streaming,
+            state: JobState::Streaming,
             attempt: 1,
             keys_total: 1000,
             keys_sent: 500,
@@ -191,7 +191,7 @@ mod tests {
     }
 
     #[test]
-    fn a_job_is_read_from_a_map() {
+    fn job_is_parsed_from_map_reply() {
         let mut fields = vec![
             (bulk("id"), bulk("ab")),
             (bulk("slots"), bulk("0-100 200")),
@@ -205,21 +205,21 @@ mod tests {
             let words = fields.iter().flat_map(|(name, value)| [name.clone(), value.clone()]);
             Reply::Array(vec![Reply::Array(words.collect())])
         };
-        let jobs = read(&flat(&fields)).expect("it is well formed");
+        let jobs = parse_jobs(&flat(&fields)).expect("it is well formed");
         assert_eq!(jobs[0].slots, [(0, 100), (200, 200)]);
-        assert_eq!((jobs[0].keys_total, &jobs[0].state), (7, &State::Sealed));
+        assert_eq!((jobs[0].keys_total, &jobs[0].state), (7, &JobState::Sealed));
         fields[1].1 = bulk("200-100");
-        assert!(read(&flat(&fields)).is_err());
-        assert!(read(&flat(&fields[2..])).is_err());
+        assert!(parse_jobs(&flat(&fields)).is_err());
+        assert!(parse_jobs(&flat(&fields[2..])).is_err());
     }
 
     #[test]
-    fn the_time_left_follows_from_the_speed() {
+    fn remaining_time_is_estimated_from_rate() {
         let mut job = fixture::job("a", "b", "c");
-        assert_eq!((job.seconds_left(), job.part()), (Some(5), 0.5));
+        assert_eq!((job.seconds_left(), job.fraction_done()), (Some(5), 0.5));
         job.bytes_per_second = 0;
         assert_eq!(job.seconds_left(), None);
-        job.state = State::Moved;
-        assert_eq!((job.seconds_left(), job.part()), (None, 1.0));
+        job.state = JobState::Moved;
+        assert_eq!((job.seconds_left(), job.fraction_done()), (None, 1.0));
     }
 }

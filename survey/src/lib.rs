@@ -6,14 +6,14 @@
 //! [`ClusterStatus`](status::ClusterStatus), which [`findings`] evaluates. This crate does no I/O.
 
 pub mod address;
-pub mod document;
+pub mod json;
 pub mod endpoint;
 pub mod findings;
 pub mod health;
 pub mod job;
 pub mod naming;
 pub mod reply;
-pub mod survey;
+pub mod status;
 pub mod table;
 pub mod view;
 
@@ -30,12 +30,12 @@ pub const COMMANDS: [&[&str]; 5] = [
 
 /// A one-line description of a reply that could not be parsed.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Unreadable(String);
+pub struct MalformedReply(String);
 
-impl fmt::Display for Unreadable {
+impl fmt::Display for MalformedReply {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         out.write_str(&self.0)
     }
 }
 
-impl std::error::Error for Unreadable {}
+impl std::error::Error for MalformedReply {}

@@ -5,14 +5,14 @@
 //! should identify a shard by its ID or by one of its nodes.
 
 /// The number of hex digits in an abbreviated ID.
-const SHORT_ID: usize = 8;
+const SHORT_ID_LEN: usize = 8;
 
 /// Returns the letter of the shard at `index`: `A` to `Z`, `a` to `z`, then `#`.
-pub fn letter(place: usize) -> char {
-    ('A'..='Z').chain('a'..='z').nth(place).unwrap_or('#')
+pub fn shard_letter(index: usize) -> char {
+    ('A'..='Z').chain('a'..='z').nth(index).unwrap_or('#')
 }
 
 /// Abbreviates an ID to its first eight digits.
-pub fn short(id: &str) -> &str {
-    id.get(..SHORT_ID).unwrap_or(id)
+pub fn short_id(id: &str) -> &str {
+    id.get(..SHORT_ID_LEN).unwrap_or(id)
 }

@@ -3,7 +3,7 @@
 use quoris_resp::Reply;
 
 /// Reads strings, arrays and maps. RESP2 encodes a map as an array of alternating keys and values.
-pub trait Read {
+pub trait ReplyExt {
     /// Returns a string reply as text, or an integer reply in decimal.
     fn text(&self) -> Option<String>;
 
@@ -14,7 +14,7 @@ pub trait Read {
     fn field(&self, name: &str) -> Option<&Reply>;
 }
 
-impl Read for Reply {
+impl ReplyExt for Reply {
     fn text(&self) -> Option<String> {
         let digits = || self.as_integer().map(|value| value.to_string());
         self.as_bytes().map(|bytes| String::from_utf8_lossy(bytes).into_owned()).or_else(digits)

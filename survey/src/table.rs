@@ -2,7 +2,7 @@
 
 /// Formats rows under a heading, with two spaces between columns. Columns whose index is in `right`
 /// are right-aligned.
-pub fn layout(heading: &[&str], rows: &[Vec<String>], right: &[usize]) -> String {
+pub fn format_table(heading: &[&str], rows: &[Vec<String>], right: &[usize]) -> String {
     let width = |column: usize| {
         let cells = rows.iter().map(|row| row[column].chars().count());
         cells.chain([heading[column].chars().count()]).max().unwrap_or(0)
@@ -23,7 +23,7 @@ pub fn layout(heading: &[&str], rows: &[Vec<String>], right: &[usize]) -> String
 }
 
 /// Word-wraps `text` to `width` characters and prefixes each line with `indent`.
-pub fn wrapped(text: &str, width: usize, indent: &str) -> String {
+pub fn wrap_text(text: &str, width: usize, indent: &str) -> String {
     let mut lines = String::new();
     let mut line = indent.to_owned();
     for word in text.split_whitespace() {
@@ -41,17 +41,17 @@ pub fn wrapped(text: &str, width: usize, indent: &str) -> String {
 }
 
 /// Formats a count with its noun: `1 key`, `2 keys`.
-pub fn counted(count: u64, thing: &str) -> String {
+pub fn pluralize(count: u64, thing: &str) -> String {
     let plural = if count == 1 { "" } else { "s" };
-    format!("{} {thing}{plural}", grouped(count))
+    format!("{} {thing}{plural}", format_count(count))
 }
 
 /// Formats `1234567` as `1,234,567`.
-pub fn grouped(number: u64) -> String {
+pub fn format_count(number: u64) -> String {
     let digits = number.to_string();
     let mut text = String::new();
-    for (place, digit) in digits.chars().enumerate() {
-        if place > 0 && (digits.len() - place).is_multiple_of(3) {
+    for (index, digit) in digits.chars().enumerate() {
+        if index > 0 && (digits.len() - index).is_multiple_of(3) {
             text.push(',');
         }
         text.push(digit);
@@ -60,7 +60,7 @@ pub fn grouped(number: u64) -> String {
 }
 
 /// Formats a size in binary units, such as `1.5 MiB`.
-pub fn bytes(count: u64) -> String {
+pub fn format_bytes(count: u64) -> String {
     let mut value = count as f64;
     let mut units = ["B", "KiB", "MiB", "GiB", "TiB"].iter();
     let mut unit = units.next().expect("there are units");
@@ -79,24 +79,24 @@ mod tests {
     use super::*;
 
     #[test]
-    fn columns_line_up() {
+    fn columns_are_aligned() {
         let rows = vec![vec!["a".into(), "1".into()], vec!["long".into(), "100".into()]];
-        assert_eq!(layout(&["name", "n"], &rows, &[1]), "name    n\na       1\nlong  100\n");
+        assert_eq!(format_table(&["name", "n"], &rows, &[1]), "name    n\na       1\nlong  100\n");
     }
 
     #[test]
     fn long_lines_break_between_words() {
-        assert_eq!(wrapped("one two three", 8, " "), " one two\n three\n");
-        assert_eq!(wrapped("unbreakable one", 4, ""), "unbreakable\none\n");
+        assert_eq!(wrap_text("one two three", 8, " "), " one two\n three\n");
+        assert_eq!(wrap_text("unbreakable one", 4, ""), "unbreakable\none\n");
     }
 
     #[test]
-    fn numbers_read_easily() {
+    fn counts_and_sizes_are_formatted() {
         assert_eq!(
             ["0", "999", "1,000", "1,234,567"],
-            [0, 999, 1000, 1_234_567].map(grouped).each_ref().map(String::as_str)
+            [0, 999, 1000, 1_234_567].map(format_count).each_ref().map(String::as_str)
         );
-        assert_eq!(bytes(1023), "1023 B");
-        assert_eq!(bytes(1536 * 1024), "1.5 MiB");
+        assert_eq!(format_bytes(1023), "1023 B");
+        assert_eq!(format_bytes(1536 * 1024), "1.5 MiB");
     }
 }

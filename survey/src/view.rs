@@ -6,10 +6,10 @@ use quoris_resp::Reply;
 use serde::Serialize;
 
 use crate::{
-    Unreadable,
+    MalformedReply,
     address::Address,
     endpoint::{Endpoint, Identity},
-    reply::Read,
+    reply::ReplyExt,
 };
 
 /// The number of hash slots, as a `usize` for indexing.
@@ -94,20 +94,20 @@ impl View {
     ///
     /// # Errors
     /// Returns an error if the reply is malformed.
-    pub fn read(
+    pub fn parse(
         reply: &Reply,
         cluster: &str,
-        answered_at: &Address,
-        by_tls: bool,
-    ) -> Result<Self, Unreadable> {
+        source: &Address,
+        tls: bool,
+    ) -> Result<Self, MalformedReply> {
         let shards: Option<Vec<Shard>> = reply
             .items()
             .iter()
-            .map(|shard| read_shard(shard, cluster, answered_at, by_tls))
+            .map(|shard| parse_shard(shard, cluster, source, tls))
             .collect();
         let shards = shards.ok_or_else(|| {
-            Unreadable(format!(
-                "cannot parse the reply of {answered_at} to CLUSTER SHARDS; check that it is \
+            MalformedReply(format!(
+                "cannot parse the reply of {source} to CLUSTER SHARDS; check that it is \
                  a Quoris node of this release"
             ))
         })?;
@@ -120,9 +120,9 @@ impl View {
 
     pub fn owners(&self) -> Owners {
         let mut owners = vec![None; SLOT_COUNT];
-        for (place, shard) in self.shards.iter().enumerate() {
+        for (index, shard) in self.shards.iter().enumerate() {
             for (first, last) in &shard.slots {
-                owners[usize::from(*first)..=usize::from(*last)].fill(Some(place));
+                owners[usize::from(*first)..=usize::from(*last)].fill(Some(index));
             }
         }
         owners
@@ -135,7 +135,7 @@ impl View {
     }
 
     /// Returns the index of the shard that a node belongs to.
-    pub fn home_of(&self, id: &str) -> Option<usize> {
+    pub fn shard_index_of(&self, id: &str) -> Option<usize> {
         self.shards.iter().position(|shard| shard.members.iter().any(|member| member.id == id))
     }
 
@@ -144,16 +144,16 @@ impl View {
     pub fn agrees_with(&self, other: &Self) -> bool {
         let leaderless = other.shards.iter().filter(|shard| shard.leader().is_none());
         let leaderless: Vec<&str> = leaderless.map(|shard| shard.id.as_str()).collect();
-        let essence = |view: &Self| -> BTreeMap<String, (Role, Vec<SlotRange>)> {
-            let place = |shard: &Shard, member: &Member| {
+        let comparable = |view: &Self| -> BTreeMap<String, (Role, Vec<SlotRange>)> {
+            let index = |shard: &Shard, member: &Member| {
                 let role =
                     if leaderless.contains(&&*shard.id) { Role::Follower } else { member.role };
                 (member.id.clone(), (role, shard.slots.clone()))
             };
             let shards = view.shards.iter();
-            shards.flat_map(|shard| shard.members.iter().map(|m| place(shard, m))).collect()
+            shards.flat_map(|shard| shard.members.iter().map(|m| index(shard, m))).collect()
         };
-        essence(self) == essence(other)
+        comparable(self) == comparable(other)
     }
 }
 
@@ -174,7 +174,7 @@ pub fn slot_count(ranges: &[SlotRange]) -> usize {
 }
 
 /// Formats ranges for display, such as `0-5460, 10000`.
-pub fn slot_ranges(ranges: &[SlotRange]) -> String {
+pub fn format_slots(ranges: &[SlotRange]) -> String {
     if ranges.is_empty() {
         return "none".into();
     }
@@ -184,7 +184,7 @@ pub fn slot_ranges(ranges: &[SlotRange]) -> String {
     ranges.iter().map(range).collect::<Vec<_>>().join(", ")
 }
 
-fn read_shard(reply: &Reply, cluster: &str, answered_at: &Address, by_tls: bool) -> Option<Shard> {
+fn parse_shard(reply: &Reply, cluster: &str, source: &Address, tls: bool) -> Option<Shard> {
     let bounds: Option<Vec<u16>> = reply
         .field("slots")?
         .items()
@@ -197,28 +197,28 @@ fn read_shard(reply: &Reply, cluster: &str, answered_at: &Address, by_tls: bool)
         return None;
     }
     slots.sort_unstable();
-    let id = reply.field("id").and_then(Read::text).unwrap_or_default();
+    let id = reply.field("id").and_then(ReplyExt::text).unwrap_or_default();
     let nodes = reply.field("nodes")?.items().iter();
     let members: Option<Vec<Member>> =
-        nodes.map(|node| read_member(node, cluster, &id, answered_at, by_tls)).collect();
+        nodes.map(|node| parse_member(node, cluster, &id, source, tls)).collect();
     let mut members = members?;
     members.sort_by(|a, b| a.address.cmp(&b.address));
     Some(Shard { id, slots, members })
 }
 
-fn read_member(
+fn parse_member(
     node: &Reply,
     cluster: &str,
     shard: &str,
-    answered_at: &Address,
-    by_tls: bool,
+    source: &Address,
+    tls: bool,
 ) -> Option<Member> {
     let named = |field: &str| {
         let text = node.field(field)?.text()?;
         (!text.is_empty() && text != "?").then_some(text)
     };
-    let host = named("endpoint").or_else(|| named("ip")).unwrap_or(answered_at.host.clone());
-    let ports = if by_tls { ["tls-port", "port"] } else { ["port", "tls-port"] };
+    let host = named("endpoint").or_else(|| named("ip")).unwrap_or(source.host.clone());
+    let ports = if tls { ["tls-port", "port"] } else { ["port", "tls-port"] };
     let port = ports.into_iter().find_map(|name| node.field(name))?.text()?.parse().ok()?;
     // After a failover, Redis lists the failed master as a master until it returns.
     let is_replaced =
@@ -256,12 +256,12 @@ mod tests {
         Reply::Array(vec![text("slots"), Reply::Array(slots), text("nodes"), Reply::Array(nodes)])
     }
 
-    fn read(shards: Vec<Reply>) -> Result<View, Unreadable> {
-        View::read(&Reply::Array(shards), "cluster", &Address::new("asked", 7), false)
+    fn read(shards: Vec<Reply>) -> Result<View, MalformedReply> {
+        View::parse(&Reply::Array(shards), "cluster", &Address::new("asked", 7), false)
     }
 
     #[test]
-    fn a_node_without_an_address_is_where_it_answered() {
+    fn node_without_host_gets_source_host() {
         let nodes = vec![
             node(&[("id", "b"), ("port", "2"), ("ip", ""), ("endpoint", ""), ("role", "master")]),
             node(&[
@@ -280,20 +280,20 @@ mod tests {
     }
 
     #[test]
-    fn shards_keep_their_places_and_slots_ascend() {
+    fn shard_order_is_kept_and_slots_are_sorted() {
         let view = read(vec![
             shard(&[], vec![]),
             shard(&[100, 200], vec![]),
             shard(&[7, 7, 0, 5], vec![]),
         ]);
         let view = view.expect("it is well formed");
-        let slots: Vec<_> = view.shards.iter().map(|shard| slot_ranges(&shard.slots)).collect();
+        let slots: Vec<_> = view.shards.iter().map(|shard| format_slots(&shard.slots)).collect();
         assert_eq!(slots, ["none", "100-200", "0-5, 7"]);
-        assert_eq!(slot_ranges(&view.uncovered()), "6, 8-99, 201-16383");
+        assert_eq!(format_slots(&view.uncovered()), "6, 8-99, 201-16383");
     }
 
     #[test]
-    fn what_makes_no_sense_is_refused() {
+    fn malformed_reply_is_rejected() {
         for shards in [
             vec![text("nothing")],
             vec![shard(&[0, 16384], vec![])],

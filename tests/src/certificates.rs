@@ -23,7 +23,7 @@ impl Authority {
     /// # Panics
     /// Panics if key generation fails, as do the other methods.
     pub fn new(name: &str) -> Authority {
-        let mut params = of(name);
+        let mut params = params_for(name);
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         let key = KeyPair::generate().expect("a key");
         Authority(CertifiedIssuer::self_signed(params, key).expect("a certificate"))
@@ -36,12 +36,12 @@ impl Authority {
 
     /// Issues a certificate for `localhost` and 127.0.0.1 with the given common name.
     pub fn issue(&self, name: &str) -> Identity {
-        self.sign(&of(name))
+        self.sign(&params_for(name))
     }
 
     /// Like [`Self::issue`], but the certificate expired in 2020.
     pub fn issue_expired(&self, name: &str) -> Identity {
-        let mut params = of(name);
+        let mut params = params_for(name);
         params.not_after = date_time_ymd(2020, 1, 31);
         self.sign(&params)
     }
@@ -53,7 +53,7 @@ impl Authority {
     }
 }
 
-fn of(name: &str) -> CertificateParams {
+fn params_for(name: &str) -> CertificateParams {
     let hosts = ["localhost".to_owned(), "127.0.0.1".to_owned()];
     let mut params = CertificateParams::new(hosts).expect("they are names");
     params.distinguished_name = DistinguishedName::new();

@@ -7,7 +7,7 @@ use std::process::Command;
 use quoris_resp::Reply;
 
 use crate::node::Node;
-use crate::wire::{Wire, ask, text};
+use crate::client::{RespConnection, query, text};
 use crate::{binaries, wait};
 
 /// A cluster bootstrapped with `cluster-cli create`.
@@ -22,11 +22,11 @@ impl Cluster {
     /// Starts the nodes and bootstraps the cluster.
     pub fn start(shards: usize, nodes_per_shard: usize, arguments: &[&str]) -> Cluster {
         let nodes = (0..shards * nodes_per_shard).map(|_| Node::start(arguments)).collect();
-        Cluster::form(shards, nodes)
+        Cluster::bootstrap(shards, nodes)
     }
 
     /// Bootstraps a cluster from running, empty nodes.
-    pub fn form(shards: usize, nodes: Vec<Node>) -> Cluster {
+    pub fn bootstrap(shards: usize, nodes: Vec<Node>) -> Cluster {
         let nodes_per_shard = nodes.len() / shards;
         let cluster = Cluster { nodes, shards };
         let mut create = Command::new(binaries::cli());
@@ -34,40 +34,40 @@ impl Cluster {
         create.args(cluster.addresses().iter().map(SocketAddr::to_string));
         let output = create.output().expect("cluster-cli was built");
         assert!(output.status.success(), "create: {}", String::from_utf8_lossy(&output.stderr));
-        cluster.wait_until_whole();
+        cluster.wait_until_healthy();
         cluster
     }
 
     /// Wraps nodes that already form a cluster. A single standalone node counts as one.
-    pub fn of(shards: usize, nodes: Vec<Node>) -> Cluster {
+    pub fn from_nodes(shards: usize, nodes: Vec<Node>) -> Cluster {
         Cluster { nodes, shards }
     }
 
     /// Adds an empty node and waits until it is a full member. `placement` holds the trailing
     /// arguments of `CLUSTER INVITE`.
-    pub fn join(&mut self, node: Node, place: &str) {
-        self.invite(node, place);
-        self.wait_until_whole();
+    pub fn join(&mut self, node: Node, placement: &str) {
+        self.invite(node, placement);
+        self.wait_until_healthy();
     }
 
     /// Like [`Self::join`], without waiting.
-    pub fn invite(&mut self, node: Node, place: &str) {
-        self.invite_at("127.0.0.1", node, place);
+    pub fn invite(&mut self, node: Node, placement: &str) {
+        self.invite_at("127.0.0.1", node, placement);
     }
 
     /// Like [`Self::invite`], announcing the node at `host`.
-    pub fn invite_at(&mut self, host: &str, node: Node, place: &str) {
-        let id = text(&ask(node.address(), "CLUSTER MYID").expect("a reply"));
+    pub fn invite_at(&mut self, host: &str, node: Node, placement: &str) {
+        let id = text(&query(node.address(), "CLUSTER MYID").expect("a reply"));
         let (port, bus_port) = (node.address().port(), node.bus_port());
-        let invite = format!("CLUSTER INVITE {id} {host} {port} {bus_port} {place}");
+        let invite = format!("CLUSTER INVITE {id} {host} {port} {bus_port} {placement}");
         let inviter = self.nodes.iter().find(|node| node.pid().is_some());
         let inviter = inviter.expect("one of them runs").address();
-        let invitation = ask(inviter, invite.trim_end()).expect("a reply");
+        let invitation = query(inviter, invite.trim_end()).expect("a reply");
         assert_eq!(invitation.as_error(), None);
-        let mut wire = Wire::connect(node.address()).expect("connect");
-        let taken = wire.call(&["CLUSTER", "FORM", &text(&invitation)]).expect("a reply");
-        assert_eq!(text(&taken), "OK");
-        self.shards += usize::from(place.contains("NEWSHARD"));
+        let mut conn = RespConnection::connect(node.address()).expect("connect");
+        let formed = conn.call(&["CLUSTER", "FORM", &text(&invitation)]).expect("a reply");
+        assert_eq!(text(&formed), "OK");
+        self.shards += usize::from(placement.contains("NEWSHARD"));
         self.nodes.push(node);
     }
 
@@ -81,7 +81,7 @@ impl Cluster {
         let others = self.nodes.iter().enumerate().filter(|(other, _)| *other != at);
         let other = others.map(|(_, node)| node).find(|node| node.pid().is_some());
         let other = other.expect("another one runs").address();
-        match ask(other, &format!("CLUSTER FORGET {}", id.trim())) {
+        match query(other, &format!("CLUSTER FORGET {}", id.trim())) {
             Ok(reply) if text(&reply) == "OK" => Ok(self.nodes.remove(at)),
             Ok(reply) => Err(text(&reply)),
             Err(error) => Err(error.to_string()),
@@ -95,22 +95,22 @@ impl Cluster {
 
     /// Waits until every running node reports `cluster_state:ok`, every shard has a leader, and all
     /// running nodes agree on the leaders.
-    pub fn wait_until_whole(&self) {
+    pub fn wait_until_healthy(&self) {
         for node in self.nodes.iter().filter(|node| node.pid().is_some()) {
             wait::until("cluster_state is ok", || {
-                let info = text(&ask(node.address(), "CLUSTER INFO").ok()?);
+                let info = text(&query(node.address(), "CLUSTER INFO").ok()?);
                 info.contains("cluster_state:ok").then_some(())
             });
         }
         wait::until("every shard has a leader", || {
             (self.leaders().len() == self.shards).then_some(())
         });
-        wait::until("all nodes agree on the leaders", || self.is_known_to_all().then_some(()));
+        wait::until("all nodes agree on the leaders", || self.views_agree().then_some(()));
     }
 
     /// Returns whether every running node reports the actual leaders and exactly the running nodes,
     /// with none loading.
-    fn is_known_to_all(&self) -> bool {
+    fn views_agree(&self) -> bool {
         let mut leaders: Vec<_> = self.leaders().iter().map(|at| self.port(*at)).collect();
         let mut running: Vec<_> = (0..self.nodes.len())
             .filter(|at| self.nodes[*at].pid().is_some())
@@ -119,15 +119,15 @@ impl Cluster {
         leaders.sort_unstable();
         running.sort_unstable();
         self.nodes.iter().filter(|node| node.pid().is_some()).all(|node| {
-            let told = ranges(node.address());
-            let mut first: Vec<_> = told.iter().map(|(_, ports)| ports[0]).collect();
-            let mut all: Vec<_> = told.into_iter().flat_map(|(_, ports)| ports).collect();
+            let slot_ranges = ranges(node.address());
+            let mut first: Vec<_> = slot_ranges.iter().map(|(_, ports)| ports[0]).collect();
+            let mut all: Vec<_> = slot_ranges.into_iter().flat_map(|(_, ports)| ports).collect();
             // A shard may have several ranges.
             for ports in [&mut first, &mut all] {
                 ports.sort_unstable();
                 ports.dedup();
             }
-            let shards = ask(node.address(), "CLUSTER SHARDS").map(|reply| format!("{reply:?}"));
+            let shards = query(node.address(), "CLUSTER SHARDS").map(|reply| format!("{reply:?}"));
             let loading = format!("{:?}", Reply::Bulk(b"loading".to_vec()));
             first == leaders && all == running && shards.is_ok_and(|it| !it.contains(&loading))
         })
@@ -140,7 +140,7 @@ impl Cluster {
     /// Returns the indexes of the current shard leaders.
     pub fn leaders(&self) -> Vec<usize> {
         let leads = |node: &Node| {
-            let role = ask(node.address(), "ROLE").ok();
+            let role = query(node.address(), "ROLE").ok();
             matches!(role, Some(Reply::Array(parts)) if text(&parts[0]) == "master")
         };
         (0..self.nodes.len()).filter(|at| leads(&self.nodes[*at])).collect()
@@ -150,7 +150,7 @@ impl Cluster {
     pub fn leader_of(&self, key: &str) -> usize {
         wait::until("the key's shard has a leader", || {
             (0..self.nodes.len()).find(|at| {
-                let reply = ask(self.nodes[*at].address(), &format!("GET {key}"));
+                let reply = query(self.nodes[*at].address(), &format!("GET {key}"));
                 matches!(reply, Ok(Reply::Null | Reply::Bulk(_)))
             })
         })
@@ -158,7 +158,7 @@ impl Cluster {
     /// Returns the members of the shard of `key` according to its leader, leader first.
     pub fn members_of(&self, key: &str) -> Vec<usize> {
         let leader = self.nodes[self.leader_of(key)].address();
-        let slot = ask(leader, &format!("CLUSTER KEYSLOT {key}")).expect("a leader answers");
+        let slot = query(leader, &format!("CLUSTER KEYSLOT {key}")).expect("a leader answers");
         let slot = slot.as_integer().expect("a slot is a number");
         let owner = ranges(leader).into_iter().find(|(range, _)| range.contains(&slot));
         let (_, ports) = owner.expect("every slot has an owner");
@@ -181,7 +181,7 @@ impl Cluster {
 fn ranges(node: SocketAddr) -> Vec<(RangeInclusive<i64>, Vec<i64>)> {
     let number = |reply: &Reply| reply.as_integer().expect("slots and ports are numbers");
     let port = |member: &Reply| number(&member.as_slice().expect("it has address and port")[1]);
-    let Ok(reply) = ask(node, "CLUSTER SLOTS") else { return Vec::new() };
+    let Ok(reply) = query(node, "CLUSTER SLOTS") else { return Vec::new() };
     let entries = reply.as_slice().unwrap_or_default().iter().filter_map(Reply::as_slice);
     entries
         .map(|it| (number(&it[0])..=number(&it[1]), it[2..].iter().map(port).collect()))

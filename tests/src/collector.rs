@@ -10,7 +10,7 @@ use serde_json::Value;
 #[derive(Debug)]
 pub struct Collector {
     port: u16,
-    taken: Arc<Mutex<Vec<(String, Value)>>>,
+    received: Arc<Mutex<Vec<(String, Value)>>>,
 }
 
 impl Collector {
@@ -21,17 +21,17 @@ impl Collector {
     pub fn start() -> Collector {
         let listener = TcpListener::bind("127.0.0.1:0").expect("a port is free");
         let port = listener.local_addr().expect("a bound socket").port();
-        let taken = Arc::<Mutex<Vec<_>>>::default();
-        let keep = Arc::clone(&taken);
+        let received = Arc::<Mutex<Vec<_>>>::default();
+        let keep = Arc::clone(&received);
         std::thread::spawn(move || {
             for stream in listener.incoming().flatten() {
                 // A stopping node may abort its request.
-                if let Ok(request) = take(stream) {
+                if let Ok(request) = handle_request(stream) {
                     keep.lock().expect("lock not poisoned").push(request);
                 }
             }
         });
-        Collector { port, taken }
+        Collector { port, received }
     }
 
     /// Returns the value for `otlp-endpoint`.
@@ -44,11 +44,11 @@ impl Collector {
     ///
     /// # Panics
     /// Panics if a request has a different structure.
-    pub fn items(&self, path: &str, [by, within, what]: [&str; 3]) -> Vec<Value> {
-        let taken = self.taken.lock().expect("lock not poisoned");
-        let sent = taken.iter().filter(|(to, _)| to == path);
+    pub fn items(&self, path: &str, [resource, scope, item]: [&str; 3]) -> Vec<Value> {
+        let received = self.received.lock().expect("lock not poisoned");
+        let sent = received.iter().filter(|(to, _)| to == path);
         let items = sent.flat_map(|(_, sent)| {
-            let items = &sent[by][0][within][0][what];
+            let items = &sent[resource][0][scope][0][item];
             items.as_array().expect("it has the form of OTLP").clone()
         });
         items.collect()
@@ -56,7 +56,7 @@ impl Collector {
 }
 
 /// Reads one request, replies with 200, and returns the path and body.
-fn take(stream: TcpStream) -> io::Result<(String, Value)> {
+fn handle_request(stream: TcpStream) -> io::Result<(String, Value)> {
     let mut reader = BufReader::new(stream);
     let (mut head, mut len) = (String::new(), 0);
     while reader.read_line(&mut head)? > 2 {

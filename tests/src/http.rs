@@ -32,7 +32,7 @@ pub fn get(port: u16, path: &str, head: &str) -> String {
 ///
 /// # Panics
 /// Panics if the response is not JSON.
-pub fn ask(port: u16, path: &str, head: &str, body: &Value) -> (u16, Value) {
+pub fn post_api(port: u16, path: &str, head: &str, body: &Value) -> (u16, Value) {
     let head = format!("Content-Type: application/json\r\n{head}");
     let reply = request(port, &format!("POST /api/{path}"), &head, &body.to_string());
     let status = reply[9..12].parse().expect("a status is a number");

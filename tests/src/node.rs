@@ -9,8 +9,8 @@ use std::process::{Child, Command, ExitStatus};
 use tempfile::TempDir;
 
 use crate::ports::free_port;
-use crate::tool::{Ended, run_command};
-use crate::wire::{ask, text};
+use crate::subprocess::{ProcessOutput, run_command};
+use crate::client::{query, text};
 use crate::{binaries, wait};
 
 /// A node whose data directory and ports persist across restarts. Dropping it kills the process.
@@ -31,11 +31,11 @@ pub struct Node {
 impl Node {
     /// Starts an empty node on free ports, with additional `--directive value` arguments.
     pub fn start(arguments: &[&str]) -> Node {
-        Node::start_by(&[], arguments)
+        Node::start_with_launcher(&[], arguments)
     }
 
     /// Starts an empty node through a wrapper command, such as `taskset -c 0`.
-    pub fn start_by(launcher: &[&str], arguments: &[&str]) -> Node {
+    pub fn start_with_launcher(launcher: &[&str], arguments: &[&str]) -> Node {
         let mut node = Node::prepare(launcher, arguments);
         node.restart();
         node
@@ -86,7 +86,7 @@ impl Node {
     }
 
     /// Runs the node until it exits by itself, for example because it refuses to start.
-    pub fn run_to_end(&self) -> Ended {
+    pub fn run_until_exit(&self) -> ProcessOutput {
         run_command(self.command(), "")
     }
 
@@ -144,9 +144,9 @@ impl Node {
         self.process = Some(command.spawn().expect("the node was built"));
         let address = self.address();
         wait::until("the node answers", || {
-            let ended = self.process.as_mut().and_then(|process| process.try_wait().ok().flatten());
-            assert!(ended.is_none(), "the node exited: {}", self.log());
-            let reply = ask(address, "PING").ok()?;
+            let result = self.process.as_mut().and_then(|process| process.try_wait().ok().flatten());
+            assert!(result.is_none(), "the node exited: {}", self.log());
+            let reply = query(address, "PING").ok()?;
             (text(&reply) == "PONG" || text(&reply).starts_with("NOAUTH ")).then_some(())
         });
     }

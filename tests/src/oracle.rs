@@ -7,12 +7,12 @@ use std::process::{Child, Command, Stdio};
 use tempfile::TempDir;
 
 use crate::ports::free_port;
-use crate::tool::run;
+use crate::subprocess::run;
 use crate::wait;
-use crate::wire::{ask, text};
+use crate::client::{query, text};
 
 /// Where `make tools` puts redis-server 8.8 and valkey-server 9.1.
-const NEWER: &str = "../target/oracles";
+const ORACLES_DIR: &str = "../target/oracles";
 
 /// A redis-server without persistence, stopped when dropped.
 #[derive(Debug)]
@@ -25,7 +25,7 @@ pub struct Redis {
 impl Redis {
     /// Starts Debian's 7.0.15 on a free port, with additional arguments.
     pub fn start(arguments: &[&str]) -> Redis {
-        Redis::start_as("redis-server".as_ref(), arguments)
+        Redis::start_program("redis-server".as_ref(), arguments)
     }
 
     /// Starts the newest Redis release from `make tools`. Prints a notice and returns `None` if it
@@ -42,9 +42,9 @@ impl Redis {
     fn start_fetched(name: &str, arguments: &[&str]) -> Option<Redis> {
         let program = fetched(name);
         if program.is_none() {
-            eprintln!("{name} of {NEWER} is not installed: nothing was compared (run make tools)");
+            eprintln!("{name} of {ORACLES_DIR} is not installed: nothing was compared (run make tools)");
         }
-        program.map(|program| Redis::start_as(&program, arguments))
+        program.map(|program| Redis::start_program(&program, arguments))
     }
 
     /// The newest redis-server, if `make tools` could fetch it.
@@ -52,7 +52,7 @@ impl Redis {
         fetched("redis-server")
     }
 
-    fn start_as(program: &Path, arguments: &[&str]) -> Redis {
+    fn start_program(program: &Path, arguments: &[&str]) -> Redis {
         let dir = TempDir::new().expect("a temp directory");
         let port = free_port();
         let process = Command::new(program)
@@ -65,7 +65,7 @@ impl Redis {
             .expect("redis-server is not installed: run make tools");
         let redis = Redis { process, port, _dir: dir };
         // Any reply counts, including NOAUTH.
-        wait::until("redis-server answers", || ask(redis.address(), "PING").ok());
+        wait::until("redis-server answers", || query(redis.address(), "PING").ok());
         redis
     }
 
@@ -75,7 +75,7 @@ impl Redis {
 }
 
 fn fetched(name: &str) -> Option<PathBuf> {
-    let program = Path::new(env!("CARGO_MANIFEST_DIR")).join(NEWER).join(name);
+    let program = Path::new(env!("CARGO_MANIFEST_DIR")).join(ORACLES_DIR).join(name);
     program.exists().then_some(program)
 }
 
@@ -108,7 +108,7 @@ impl RedisCluster {
         run("redis-cli", &arguments, "").success();
         for master in &masters {
             wait::until("the cluster serves", || {
-                let info = text(&ask(master.address(), "CLUSTER INFO").ok()?);
+                let info = text(&query(master.address(), "CLUSTER INFO").ok()?);
                 info.contains("cluster_state:ok").then_some(())
             });
         }
@@ -120,7 +120,7 @@ impl RedisCluster {
         let server = self.masters[master].address();
         let tags = (0..).map(|number| format!("{{{number}}}"));
         let is_there = |tag: &String| {
-            let reply = ask(server, &format!("EXISTS {tag}")).expect("a reply");
+            let reply = query(server, &format!("EXISTS {tag}")).expect("a reply");
             reply.as_error().is_none()
         };
         tags.into_iter().find(is_there).expect("it has slots")

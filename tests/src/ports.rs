@@ -10,11 +10,11 @@ const COUNT: u16 = 18_000;
 
 /// Returns a free port. Calls within a process cycle through the range, so they do not collide.
 pub fn free_port() -> u16 {
-    free_row(1)
+    free_port_range(1)
 }
 
 /// Returns the first of `len` consecutive free ports.
-pub fn free_row(len: u16) -> u16 {
+pub fn free_port_range(len: u16) -> u16 {
     static NEXT: AtomicU16 = AtomicU16::new(0);
     // Start at an offset derived from the process ID, to avoid concurrent test processes.
     let start = (std::process::id().wrapping_mul(131) % u32::from(COUNT)) as u16;

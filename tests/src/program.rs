@@ -12,7 +12,7 @@ use crate::binaries::root;
 
 /// The timeout for one line of output. `BullMQ` can take two minutes to recover a job whose worker
 /// lost its lock.
-const LIMIT: Duration = Duration::from_mins(5);
+const LINE_TIMEOUT: Duration = Duration::from_mins(5);
 
 /// Builds the command for a Python program, given its path in the repository.
 ///
@@ -69,32 +69,32 @@ impl Program {
     ///
     /// # Panics
     /// Panics with the program's stderr on timeout or EOF.
-    pub fn line(&self) -> String {
+    pub fn read_line(&self) -> String {
         self.lines
-            .recv_timeout(LIMIT)
-            .unwrap_or_else(|_| panic!("no output from the client: {}", self.complaints()))
+            .recv_timeout(LINE_TIMEOUT)
+            .unwrap_or_else(|_| panic!("no output from the client: {}", self.stderr()))
     }
 
     /// Writes a line to the program's stdin.
     ///
     /// # Panics
     /// Panics with the program's stderr if it has exited.
-    pub fn tell(&mut self, line: &str) {
+    pub fn write_line(&mut self, line: &str) {
         let stdin = self.process.stdin.as_mut().expect("a piped stream");
-        let told = writeln!(stdin, "{line}");
-        assert!(told.is_ok(), "the client exited: {}", self.complaints());
+        let written = writeln!(stdin, "{line}");
+        assert!(written.is_ok(), "the client exited: {}", self.stderr());
     }
 
     /// Waits for the program to exit.
     ///
     /// # Panics
     /// Panics with the program's stderr if the exit status is nonzero.
-    pub fn succeeds(mut self) {
+    pub fn assert_success(mut self) {
         let status = self.process.wait().expect("a child process");
-        assert!(status.success(), "{status}: {}", self.complaints());
+        assert!(status.success(), "{status}: {}", self.stderr());
     }
 
-    fn complaints(&self) -> String {
+    fn stderr(&self) -> String {
         std::fs::read_to_string(self.errors.path().join("stderr")).unwrap_or_default()
     }
 }

@@ -9,40 +9,40 @@ use crate::cluster::Cluster;
 
 /// A lazily started cluster.
 #[derive(Debug)]
-pub struct Shared {
+pub struct SharedCluster {
     current: Mutex<Weak<Mutex<Option<Cluster>>>>,
     start: fn() -> Cluster,
 }
 
-impl Shared {
-    pub const fn new(start: fn() -> Cluster) -> Shared {
-        Shared { current: Mutex::new(Weak::new()), start }
+impl SharedCluster {
+    pub const fn new(start: fn() -> Cluster) -> SharedCluster {
+        SharedCluster { current: Mutex::new(Weak::new()), start }
     }
 
     /// Runs `test` with exclusive access to the healthy cluster. If a test panics, the next one
     /// gets a new cluster.
-    pub fn lend(&self, test: impl FnOnce(&mut Cluster)) {
-        let place = self.place();
-        let mut lent = place.lock().unwrap_or_else(|poisoned| {
-            place.clear_poison();
-            let mut lent = poisoned.into_inner();
-            *lent = None;
-            lent
+    pub fn with_cluster(&self, test: impl FnOnce(&mut Cluster)) {
+        let slot = self.slot();
+        let mut guard = slot.lock().unwrap_or_else(|poisoned| {
+            slot.clear_poison();
+            let mut guard = poisoned.into_inner();
+            *guard = None;
+            guard
         });
-        let cluster = lent.get_or_insert_with(self.start);
+        let cluster = guard.get_or_insert_with(self.start);
         for node in cluster.nodes.iter_mut().filter(|node| node.pid().is_none()) {
             node.restart();
         }
-        cluster.wait_until_whole();
+        cluster.wait_until_healthy();
         test(cluster);
     }
 
-    fn place(&self) -> Arc<Mutex<Option<Cluster>>> {
+    fn slot(&self) -> Arc<Mutex<Option<Cluster>>> {
         let mut current = self.current.lock().unwrap_or_else(PoisonError::into_inner);
         current.upgrade().unwrap_or_else(|| {
-            let place = Arc::new(Mutex::new(None));
-            *current = Arc::downgrade(&place);
-            place
+            let slot = Arc::new(Mutex::new(None));
+            *current = Arc::downgrade(&slot);
+            slot
         })
     }
 }

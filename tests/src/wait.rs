@@ -3,25 +3,25 @@
 use std::time::{Duration, Instant};
 
 /// Generous enough that only a real failure reaches it.
-const LIMIT: Duration = Duration::from_mins(2);
-const INTERVAL: Duration = Duration::from_millis(10);
+const TIMEOUT: Duration = Duration::from_mins(2);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Calls `poll` until it returns `Some`.
 ///
 /// # Panics
 /// Panics on timeout, with `what` in the message.
-pub fn until<T>(what: &str, look: impl FnMut() -> Option<T>) -> T {
-    found(look).unwrap_or_else(|| panic!("timed out waiting until {what}"))
+pub fn until<T>(what: &str, poll: impl FnMut() -> Option<T>) -> T {
+    try_until(poll).unwrap_or_else(|| panic!("timed out waiting until {what}"))
 }
 
 /// Like [`until`], but returns `None` on timeout.
-pub fn found<T>(mut look: impl FnMut() -> Option<T>) -> Option<T> {
-    let deadline = Instant::now() + LIMIT;
+pub fn try_until<T>(mut poll: impl FnMut() -> Option<T>) -> Option<T> {
+    let deadline = Instant::now() + TIMEOUT;
     loop {
-        let found = look();
+        let found = poll();
         if found.is_some() || Instant::now() > deadline {
             return found;
         }
-        std::thread::sleep(INTERVAL);
+        std::thread::sleep(POLL_INTERVAL);
     }
 }

@@ -16,7 +16,7 @@ type Graph = BTreeMap<String, BTreeSet<String>>;
 const PURE: [&str; 3] = ["quoris-resp", "quoris-engine", "quoris-topology"];
 
 /// Dependencies that provide clocks, files, sockets, threads or randomness.
-const WORLD: [&str; 16] = [
+const IMPURE_DEPENDENCIES: [&str; 16] = [
     "async-std",
     "chrono",
     "crossbeam-channel",
@@ -71,9 +71,9 @@ fn graph_of_manifests() -> Graph {
 }
 
 /// The list under "Crate graph": `- a → b, c`, names in backquotes.
-fn graph_of_the_paper() -> Graph {
-    let paper = read(&root().join("ARCHITECTURE.md"));
-    let section = paper.split("## Crate graph").nth(1).expect("ARCHITECTURE.md draws the graph");
+fn documented_graph() -> Graph {
+    let document = read(&root().join("ARCHITECTURE.md"));
+    let section = document.split("## Crate graph").nth(1).expect("ARCHITECTURE.md draws the graph");
     let section = section.split("\n## ").next().expect("split gives at least one part");
     let entries = section.lines().filter(|line| line.starts_with("- "));
     entries
@@ -85,8 +85,8 @@ fn graph_of_the_paper() -> Graph {
 }
 
 #[test]
-fn the_crate_graph_is_the_one_in_the_paper() {
-    let (actual, written) = (graph_of_manifests(), graph_of_the_paper());
+fn crate_graph_matches_architecture_doc() {
+    let (actual, written) = (graph_of_manifests(), documented_graph());
     let line = |graph: &Graph, name: &str| {
         let names = graph.get(name)?.iter().map(|to| format!("`{to}`")).collect::<Vec<_>>();
         let arrow = if names.is_empty() { "" } else { " → " };
@@ -102,27 +102,27 @@ fn the_crate_graph_is_the_one_in_the_paper() {
 }
 
 #[test]
-fn the_deterministic_crates_cannot_reach_the_world() {
+fn deterministic_crates_have_no_impure_dependencies() {
     for package in PURE {
         let tree = cargo(&["tree", "-p", package, "-e", "normal", "--prefix", "none", "--locked"]);
         for line in tree.lines() {
             let name = line.split(' ').next().unwrap_or_default();
-            assert!(!WORLD.contains(&name), "{package} reaches {name}:\n{tree}");
+            assert!(!IMPURE_DEPENDENCIES.contains(&name), "{package} reaches {name}:\n{tree}");
         }
     }
 }
 
 #[test]
-fn the_deterministic_crates_are_no_std() {
+fn deterministic_crates_are_no_std() {
     for package in packages() {
         let name = package["name"].as_str().expect("it has a name");
         if PURE.contains(&name) {
             let manifest = Path::new(package["manifest_path"].as_str().expect("a path"));
             let library = read(&manifest.with_file_name("src").join("lib.rs"));
-            let says_so = library
+            let is_no_std = library
                 .lines()
                 .any(|line| line == "#![no_std]" || line == "#![cfg_attr(not(test), no_std)]");
-            assert!(says_so, "{name} does not say #![no_std]");
+            assert!(is_no_std, "{name} does not say #![no_std]");
         }
     }
 }
@@ -137,14 +137,14 @@ fn release_builds_keep_debug_events() {
 }
 
 #[test]
-fn every_source_file_says_what_it_is() {
+fn every_source_file_has_module_docs() {
     let mut sources = Vec::new();
     for folder in ["proto", "node", "cluster-cli", "simulation", "tests"] {
         collect_sources(&root().join(folder), &mut sources);
     }
     assert!(sources.len() > 10, "only {} sources were found", sources.len());
-    let silent: Vec<_> = sources.iter().filter(|path| !read(path).starts_with("//!")).collect();
-    assert!(silent.is_empty(), "these files do not open with `//!`: {silent:#?}");
+    let undocumented: Vec<_> = sources.iter().filter(|path| !read(path).starts_with("//!")).collect();
+    assert!(undocumented.is_empty(), "these files do not open with `//!`: {undocumented:#?}");
 }
 
 fn collect_sources(folder: &Path, sources: &mut Vec<PathBuf>) {

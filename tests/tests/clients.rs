@@ -15,38 +15,38 @@ use quoris_tests::binaries::root;
 use quoris_tests::cluster::Cluster;
 use quoris_tests::node::Node;
 use quoris_tests::program::{self, Program};
-use quoris_tests::shared::Shared;
-use quoris_tests::tool::{run, run_command};
+use quoris_tests::shared::SharedCluster;
+use quoris_tests::subprocess::{run, run_command};
 
 /// The long node timeout avoids spurious elections on a machine that runs nine debug builds.
-static CLUSTER: Shared = Shared::new(|| {
+static CLUSTER: SharedCluster = SharedCluster::new(|| {
     Cluster::start(3, 3, &["--cluster-node-timeout", "2000", "--appendfsync", "no"])
 });
 
 /// Stops the program's writes and checks its final report.
 fn finish(mut program: Program) {
-    program.tell("enough");
-    let line = program.line();
+    program.write_line("enough");
+    let line = program.read_line();
     let count = line
         .strip_prefix("all ")
         .and_then(|rest| rest.strip_suffix(" acknowledged writes are there")?.parse::<u64>().ok());
     assert!(count.is_some_and(|count| count >= 128), "{line}");
-    program.succeeds();
+    program.assert_success();
 }
 
 /// Builds the redis-py program; `kind` is `cluster` or `plain`.
 fn python(kind: &str, node: &Node) -> Command {
     let mut command = program::python("tests/clients/redis_py.py");
     command.arg(kind);
-    at(node, command)
+    with_address(node, command)
 }
 
 /// Builds a Node.js client program.
 fn javascript(program: &str, node: &Node) -> Command {
-    at(node, program::javascript(&format!("tests/clients/{program}")))
+    with_address(node, program::javascript(&format!("tests/clients/{program}")))
 }
 
-fn at(node: &Node, mut command: Command) -> Command {
+fn with_address(node: &Node, mut command: Command) -> Command {
     command.arg("127.0.0.1").arg(node.address().port().to_string());
     command
 }
@@ -55,34 +55,34 @@ fn at(node: &Node, mut command: Command) -> Command {
 fn kill_a_leader(cluster: &mut Cluster) -> usize {
     let leader = cluster.leader_of("whose:leader:dies");
     cluster.nodes[leader].kill();
-    cluster.wait_until_whole();
+    cluster.wait_until_healthy();
     leader
 }
 
-fn outlives_a_leader(make: impl FnOnce(&Node) -> Command) {
-    CLUSTER.lend(|cluster| {
+fn assert_survives_failover(make: impl FnOnce(&Node) -> Command) {
+    CLUSTER.with_cluster(|cluster| {
         let program = Program::start(make(&cluster.nodes[0]));
-        assert_eq!(program.line(), "ready");
+        assert_eq!(program.read_line(), "ready");
         kill_a_leader(cluster);
         finish(program);
     });
 }
 
 #[test]
-fn redis_py_on_a_cluster() {
-    outlives_a_leader(|node| python("cluster", node));
+fn redis_py_survives_failover() {
+    assert_survives_failover(|node| python("cluster", node));
 }
 
 #[test]
-fn ioredis_on_a_cluster() {
-    outlives_a_leader(|node| javascript("ioredis.js", node));
+fn ioredis_survives_failover() {
+    assert_survives_failover(|node| javascript("ioredis.js", node));
 }
 
 #[test]
-fn node_redis_on_a_cluster() {
-    CLUSTER.lend(|cluster| {
+fn node_redis_survives_failover() {
+    CLUSTER.with_cluster(|cluster| {
         let program = Program::start(javascript("node_redis.js", &cluster.nodes[0]));
-        assert_eq!(program.line(), "ready");
+        assert_eq!(program.read_line(), "ready");
         let dead = kill_a_leader(cluster);
         // node-redis refreshes its slot map only after a redirect, so the killed node must come
         // back.
@@ -92,42 +92,42 @@ fn node_redis_on_a_cluster() {
 }
 
 /// Runs a fan-out program to completion, without failures.
-fn has_its_rounds(make: impl FnOnce(&Node) -> Command) {
-    CLUSTER.lend(|cluster| {
+fn run_fan_out(make: impl FnOnce(&Node) -> Command) {
+    CLUSTER.with_cluster(|cluster| {
         let program = Program::start(make(&cluster.nodes[0]));
-        assert_eq!(program.line(), "2 rounds");
-        program.succeeds();
+        assert_eq!(program.read_line(), "2 rounds");
+        program.assert_success();
     });
 }
 
 #[test]
-fn redis_py_gives_functions_and_scripts_to_all_shards() {
-    has_its_rounds(|node| at(node, program::python("tests/clients/fan_out.py")));
+fn redis_py_loads_functions_and_scripts_on_all_shards() {
+    run_fan_out(|node| with_address(node, program::python("tests/clients/fan_out.py")));
 }
 
 #[test]
-fn ioredis_gives_functions_and_scripts_to_all_shards() {
-    has_its_rounds(|node| javascript("fan_out.js", node));
+fn ioredis_loads_functions_and_scripts_on_all_shards() {
+    run_fan_out(|node| javascript("fan_out.js", node));
 }
 
 /// Runs a program that exercises common commands and finds all the keys it created.
-fn makes_its_tour(command: Command) {
-    CLUSTER.lend(|cluster| {
-        assert_eq!(run_command(at(&cluster.nodes[0], command), "").success(), "300 keys\n");
+fn run_smoke_test(command: Command) {
+    CLUSTER.with_cluster(|cluster| {
+        assert_eq!(run_command(with_address(&cluster.nodes[0], command), "").success(), "300 keys\n");
     });
 }
 
 #[test]
-fn valkey_glide_and_coredis_on_a_cluster() {
+fn valkey_glide_and_coredis_work_with_cluster() {
     for library in ["glide", "coredis"] {
         let mut command = program::python("tests/clients/tour.py");
         command.arg(library);
-        makes_its_tour(command);
+        run_smoke_test(command);
     }
 }
 
 #[test]
-fn the_clients_of_php_and_ruby_on_a_cluster() {
+fn php_and_ruby_clients_work_with_cluster() {
     for (language, probe, program) in
         [("php", ["--ri", "redis"], "tour.php"), ("ruby", ["-rredis", "-e1"], "tour.rb")]
     {
@@ -138,15 +138,15 @@ fn the_clients_of_php_and_ruby_on_a_cluster() {
         }
         let mut command = Command::new(language);
         command.arg(root().join("tests/clients").join(program));
-        makes_its_tour(command);
+        run_smoke_test(command);
     }
 }
 
 #[test]
-fn redis_py_on_one_node() {
+fn redis_py_survives_single_node_restart() {
     let mut node = Node::start(&[]);
     let program = Program::start(python("plain", &node));
-    assert_eq!(program.line(), "ready");
+    assert_eq!(program.read_line(), "ready");
     node.kill();
     node.restart();
     finish(program);
@@ -154,44 +154,44 @@ fn redis_py_on_one_node() {
 
 #[test]
 fn redis_cli_follows_redirections() {
-    CLUSTER.lend(|cluster| {
+    CLUSTER.with_cluster(|cluster| {
         let keys = 0..200;
         let session = |cluster: &Cluster, node: usize, line: fn(u32) -> String| {
             let port = cluster.nodes[node].address().port().to_string();
             let input: String = keys.clone().map(line).collect();
             run("redis-cli", &["-c", "-p", &port], &input).success()
         };
-        let said = session(cluster, 0, |key| format!("SET cli:{key} {key}\n"));
-        assert_eq!(said.lines().filter(|line| *line == "OK").count(), 200, "{said}");
+        let output = session(cluster, 0, |key| format!("SET cli:{key} {key}\n"));
+        assert_eq!(output.lines().filter(|line| *line == "OK").count(), 200, "{output}");
         let dead = kill_a_leader(cluster);
-        let said = session(cluster, (dead + 1) % 9, |key| format!("GET cli:{key}\n"));
-        let values: Vec<&str> = said.lines().filter(|line| !line.starts_with("->")).collect();
+        let output = session(cluster, (dead + 1) % 9, |key| format!("GET cli:{key}\n"));
+        let values: Vec<&str> = output.lines().filter(|line| !line.starts_with("->")).collect();
         let expected: Vec<String> = keys.map(|key| key.to_string()).collect();
-        assert_eq!(values, expected, "{said}");
+        assert_eq!(values, expected, "{output}");
     });
 }
 
 #[test]
-fn redis_cli_finds_nothing_to_complain_about() {
-    CLUSTER.lend(|cluster| {
+fn redis_cli_cluster_check_passes() {
+    CLUSTER.with_cluster(|cluster| {
         let address = cluster.nodes[4].address().to_string();
-        let said = run("redis-cli", &["--cluster", "check", &address], "").success();
-        assert!(said.contains("[OK] All nodes agree about slots configuration."), "{said}");
-        assert!(said.contains("[OK] All 16384 slots covered."), "{said}");
-        assert_eq!(said.matches("additional replica(s)").count(), 3, "{said}");
+        let output = run("redis-cli", &["--cluster", "check", &address], "").success();
+        assert!(output.contains("[OK] All nodes agree about slots configuration."), "{output}");
+        assert!(output.contains("[OK] All 16384 slots covered."), "{output}");
+        assert_eq!(output.matches("additional replica(s)").count(), 3, "{output}");
     });
 }
 
 #[test]
 fn redis_benchmark_finds_all_leaders() {
-    CLUSTER.lend(|cluster| {
+    CLUSTER.with_cluster(|cluster| {
         let dead = kill_a_leader(cluster);
         let port = cluster.nodes[(dead + 1) % 9].address().port().to_string();
         let arguments = ["--cluster", "-p", &port, "-t", "set,get", "-P", "16", "-q"];
-        let ended = run("redis-benchmark", &[&arguments, &["-n", "20000"][..]].concat(), "");
-        assert!(!ended.stderr.contains("rror"), "{ended:#?}");
-        let said = ended.success();
-        assert!(said.contains("Cluster has 3 master nodes"), "{said}");
-        assert_eq!(said.matches("requests per second").count(), 2, "{said}");
+        let result = run("redis-benchmark", &[&arguments, &["-n", "20000"][..]].concat(), "");
+        assert!(!result.stderr.contains("rror"), "{result:#?}");
+        let output = result.success();
+        assert!(output.contains("Cluster has 3 master nodes"), "{output}");
+        assert_eq!(output.matches("requests per second").count(), 2, "{output}");
     });
 }

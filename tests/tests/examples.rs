@@ -13,11 +13,11 @@ use std::path::Path;
 use quoris_tests::binaries::root;
 use quoris_tests::cluster::Cluster;
 use quoris_tests::program::{javascript, python};
-use quoris_tests::shared::Shared;
-use quoris_tests::tool::run_command;
+use quoris_tests::shared::SharedCluster;
+use quoris_tests::subprocess::run_command;
 
 /// The long node timeout avoids spurious elections on a machine that runs nine debug builds.
-static CLUSTER: Shared = Shared::new(|| {
+static CLUSTER: SharedCluster = SharedCluster::new(|| {
     Cluster::start(3, 3, &["--cluster-node-timeout", "2000", "--appendfsync", "no"])
 });
 
@@ -50,14 +50,14 @@ examples! {
 
 /// Runs an example twice, so that leftover keys of the first run must not break the second.
 fn succeeds(file: &str) {
-    CLUSTER.lend(|cluster| {
+    CLUSTER.with_cluster(|cluster| {
         for node in &cluster.nodes[..2] {
             let path = format!("examples/{file}");
             let is_python = has_extension(file, &["py"]);
             let mut command = if is_python { python(&path) } else { javascript(&path) };
             command.env("REDIS_URL", format!("redis://{}", node.address()));
-            let said = run_command(command, "").success();
-            assert_eq!(said.lines().count(), 1, "{said}");
+            let output = run_command(command, "").success();
+            assert_eq!(output.lines().count(), 1, "{output}");
         }
     });
 }

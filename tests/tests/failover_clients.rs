@@ -15,10 +15,10 @@ use std::process::Command;
 use std::time::Instant;
 
 use quoris_tests::cluster::Cluster;
-use quoris_tests::moves::{begin, wait_until_moved};
+use quoris_tests::migration::{start_migration, wait_until_moved};
 use quoris_tests::program::{Program, javascript, python};
-use quoris_tests::shared::Shared;
-use quoris_tests::wire::say;
+use quoris_tests::shared::SharedCluster;
+use quoris_tests::client::query_text;
 
 /// Returns `FAILOVER_ROUNDS`, or `usual` if it is not set.
 fn rounds(usual: usize) -> usize {
@@ -27,7 +27,7 @@ fn rounds(usual: usize) -> usize {
 }
 
 /// The long node timeout avoids spurious elections on a machine that runs nine debug builds.
-static CLUSTER: Shared = Shared::new(|| {
+static CLUSTER: SharedCluster = SharedCluster::new(|| {
     Cluster::start(3, 3, &["--cluster-node-timeout", "2000", "--appendfsync", "no"])
 });
 
@@ -40,36 +40,36 @@ enum Slots {
 
 /// Runs a program that uses the slot of `key` through `rounds` failovers, and returns its final
 /// line.
-fn outlives_leaders(key: &str, mut command: Command, rounds: usize, fate: Slots) -> String {
+fn run_with_failovers(key: &str, mut command: Command, rounds: usize, mode: Slots) -> String {
     let mut verdict = String::new();
-    CLUSTER.lend(|cluster| {
-        let begun = Instant::now();
+    CLUSTER.with_cluster(|cluster| {
+        let started = Instant::now();
         let address = cluster.nodes[0].address();
         // Migrate only this slot: a range could include slots that the target already owns.
-        let slots = format!("{0} {0}", say(address, &format!("CLUSTER KEYSLOT {key}")));
+        let slots = format!("{0} {0}", query_text(address, &format!("CLUSTER KEYSLOT {key}")));
         command.arg(address.ip().to_string()).arg(address.port().to_string());
         let mut program = Program::start(command);
-        assert_eq!(program.line(), "ready");
+        assert_eq!(program.read_line(), "ready");
         for _ in 0..rounds {
-            program.tell("round");
-            assert_eq!(program.line(), "busy");
+            program.write_line("round");
+            assert_eq!(program.read_line(), "busy");
             let leader = cluster.leader_of(key);
-            if fate == Slots::Move {
-                let heir = cluster.leaders().into_iter().find(|other| *other != leader);
-                begin(cluster, &slots, heir.expect("there are several shards"));
+            if mode == Slots::Move {
+                let successor = cluster.leaders().into_iter().find(|other| *other != leader);
+                start_migration(cluster, &slots, successor.expect("there are several shards"));
             }
             cluster.nodes[leader].kill();
-            cluster.wait_until_whole();
+            cluster.wait_until_healthy();
             cluster.nodes[leader].restart();
-            cluster.wait_until_whole();
-            if fate == Slots::Move {
+            cluster.wait_until_healthy();
+            if mode == Slots::Move {
                 wait_until_moved(cluster);
             }
         }
-        program.tell("enough");
-        verdict = program.line();
-        program.succeeds();
-        println!("{rounds} leaders killed in {:.0?}: {verdict}", begun.elapsed());
+        program.write_line("enough");
+        verdict = program.read_line();
+        program.assert_success();
+        println!("{rounds} leaders killed in {:.0?}: {verdict}", started.elapsed());
     });
     verdict
 }
@@ -77,52 +77,52 @@ fn outlives_leaders(key: &str, mut command: Command, rounds: usize, fate: Slots)
 #[test]
 fn bullmq_completes_every_job_once() {
     let (program, rounds) = (javascript("tests/clients/failover_bullmq.js"), rounds(5));
-    let verdict = outlives_leaders("nothing:in:{failover:bullmq}", program, rounds, Slots::Move);
+    let verdict = run_with_failovers("nothing:in:{failover:bullmq}", program, rounds, Slots::Move);
     let jobs = 200 * rounds;
     assert!(verdict.starts_with(&format!("{jobs} jobs completed, each once")), "{verdict}");
 }
 
 #[test]
-fn a_queue_with_hidden_messages_loses_none() {
+fn visibility_timeout_queue_loses_no_message() {
     let program = javascript("tests/clients/failover_queue.js");
-    let verdict = outlives_leaders("nothing:in:{failover:queue}", program, rounds(2), Slots::Move);
+    let verdict = run_with_failovers("nothing:in:{failover:queue}", program, rounds(2), Slots::Move);
     assert!(verdict.ends_with("never while hidden"), "{verdict}");
 }
 
 #[test]
-fn redlock_excludes() {
+fn redlock_is_mutually_exclusive() {
     let program = javascript("tests/clients/failover_redlock.js");
     let verdict =
-        outlives_leaders("nothing:in:{failover:redlock}", program, rounds(2), Slots::Move);
+        run_with_failovers("nothing:in:{failover:redlock}", program, rounds(2), Slots::Move);
     assert!(verdict.ends_with("never two at once"), "{verdict}");
 }
 
 #[test]
-fn a_lock_released_by_a_script_excludes() {
+fn script_released_lock_is_mutually_exclusive() {
     let program = javascript("tests/clients/failover_lock.js");
-    let verdict = outlives_leaders("nothing:in:{failover:lock}", program, rounds(2), Slots::Move);
+    let verdict = run_with_failovers("nothing:in:{failover:lock}", program, rounds(2), Slots::Move);
     assert!(verdict.ends_with("never two at once"), "{verdict}");
 }
 
 #[test]
-fn a_sliding_window_is_never_overrun() {
+fn sliding_window_limit_is_never_exceeded() {
     let program = javascript("tests/clients/failover_limiter.js");
     let verdict =
-        outlives_leaders("nothing:in:{failover:limiter}", program, rounds(2), Slots::Move);
+        run_with_failovers("nothing:in:{failover:limiter}", program, rounds(2), Slots::Move);
     assert!(verdict.ends_with("no window overrun"), "{verdict}");
 }
 
 #[test]
-fn a_chat_is_heard_in_order() {
+fn chat_messages_arrive_in_order() {
     // The slot stays, because the program picks its nodes by whether they will be killed.
     let program = javascript("tests/clients/failover_chat.js");
-    let verdict = outlives_leaders("nothing:in:{failover:chat}", program, rounds(2), Slots::Stay);
+    let verdict = run_with_failovers("nothing:in:{failover:chat}", program, rounds(2), Slots::Stay);
     assert!(verdict.contains("all heard and in order"), "{verdict}");
 }
 
 #[test]
 fn consumer_groups_lose_nothing() {
     let program = python("tests/clients/failover_groups.py");
-    let verdict = outlives_leaders("nothing:in:{failover:groups}", program, rounds(2), Slots::Move);
+    let verdict = run_with_failovers("nothing:in:{failover:groups}", program, rounds(2), Slots::Move);
     assert!(verdict.contains("none lost"), "{verdict}");
 }

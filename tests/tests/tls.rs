@@ -15,9 +15,9 @@ use quoris_tests::node::Node;
 use quoris_tests::oracle::Redis;
 use quoris_tests::ports::free_port;
 use quoris_tests::program::{javascript, python};
-use quoris_tests::tool::{Ended, cli, run, run_command};
+use quoris_tests::subprocess::{ProcessOutput, cli, run, run_command};
 use quoris_tests::wait;
-use quoris_tests::wire::{ask, text};
+use quoris_tests::client::{query, text};
 use redis::cluster::ClusterClient;
 use redis::{ClientTlsConfig, Commands as _, TlsCertificates};
 use tempfile::TempDir;
@@ -55,15 +55,15 @@ impl Certificates {
 }
 
 /// A node that listens only on its TLS port.
-struct Secure {
+struct TlsNode {
     port: u16,
     log: PathBuf,
     process: Child,
     _home: Node,
 }
 
-impl Secure {
-    fn start(certificates: &Certificates) -> Secure {
+impl TlsNode {
+    fn start(certificates: &Certificates) -> TlsNode {
         let mut home = Node::prepare(&[], &[]);
         let port = free_port();
         let [certificate, key, ca] =
@@ -83,11 +83,11 @@ impl Secure {
         let file = File::create(&log).expect("create file");
         let process =
             home.command().stdout(file.try_clone().expect("it can be shared")).stderr(file).spawn();
-        Secure { port, log, process: process.expect("the node was built"), _home: home }
+        TlsNode { port, log, process: process.expect("the node was built"), _home: home }
     }
 }
 
-impl Drop for Secure {
+impl Drop for TlsNode {
     fn drop(&mut self) {
         // The process may have exited already.
         let _ = self.process.kill();
@@ -102,40 +102,40 @@ impl Drop for Secure {
     }
 }
 
-struct Scene {
-    nodes: Vec<Secure>,
+struct TlsCluster {
+    nodes: Vec<TlsNode>,
     certificates: Certificates,
 }
 
-impl Scene {
+impl TlsCluster {
     /// Three shards of one node each.
-    fn new() -> Scene {
+    fn new() -> TlsCluster {
         let certificates = Certificates::new();
-        let nodes: Vec<_> = (0..3).map(|_| Secure::start(&certificates)).collect();
-        let scene = Scene { nodes, certificates };
-        for node in scene.addresses() {
+        let nodes: Vec<_> = (0..3).map(|_| TlsNode::start(&certificates)).collect();
+        let cluster = TlsCluster { nodes, certificates };
+        for node in cluster.addresses() {
             wait::until("a node answers", || {
-                (scene.cli(&["ping", &node]).code == Some(0)).then_some(())
+                (cluster.cli(&["ping", &node]).code == Some(0)).then_some(())
             });
         }
         let create = ["create", "--yes", "--replicas", "0"].map(str::to_owned);
-        let words: Vec<_> = create.into_iter().chain(scene.addresses()).collect();
-        let words: Vec<_> = words.iter().map(String::as_str).collect();
-        scene.cli(&words).success();
-        scene
+        let args: Vec<_> = create.into_iter().chain(cluster.addresses()).collect();
+        let args: Vec<_> = args.iter().map(String::as_str).collect();
+        cluster.cli(&args).success();
+        cluster
     }
 
     fn addresses(&self) -> Vec<String> {
         self.nodes.iter().map(|node| format!("127.0.0.1:{}", node.port)).collect()
     }
 
-    fn cli(&self, words: &[&str]) -> Ended {
+    fn cli(&self, args: &[&str]) -> ProcessOutput {
         let options = self.certificates.options();
-        cli(&[&options.iter().map(String::as_str).collect::<Vec<_>>(), words].concat())
+        cli(&[&options.iter().map(String::as_str).collect::<Vec<_>>(), args].concat())
     }
 
     /// Runs a client program that writes 100 keys and reads them back.
-    fn runs(&self, mut program: Command) {
+    fn run_client(&self, mut program: Command) {
         program.args(["127.0.0.1", &self.nodes[1].port.to_string()]);
         program
             .args(["ca.crt", "client.crt", "client.key"].map(|name| self.certificates.path(name)));
@@ -144,40 +144,40 @@ impl Scene {
 }
 
 #[test]
-fn clients_follow_redirections_by_tls() {
+fn clients_follow_redirects_over_tls() {
     // The redis crate installs no crypto provider itself.
     #[expect(deprecated, reason = "it is what everything else here uses")]
     let provider = rustls::crypto::ring::default_provider();
     provider.install_default().expect("no provider is installed yet");
-    let scene = Scene::new();
-    let checked = scene.cli(&["check", &scene.addresses()[2]]);
+    let cluster = TlsCluster::new();
+    let checked = cluster.cli(&["check", &cluster.addresses()[2]]);
     assert!(matches!(checked.code, Some(0 | 6)), "{checked:?}");
 
-    let port = scene.nodes[0].port.to_string();
+    let port = cluster.nodes[0].port.to_string();
     let input: String = (0..100).map(|key| format!("SET cli:{key} {key}\n")).collect();
-    let mut options = scene.certificates.options();
+    let mut options = cluster.certificates.options();
     options.extend(["-c".to_owned(), "-p".to_owned(), port]);
     let options: Vec<_> = options.iter().map(String::as_str).collect();
-    let said = run("redis-cli", &options, &input).success();
-    assert_eq!(said.lines().filter(|line| *line == "OK").count(), 100, "{said}");
+    let output = run("redis-cli", &options, &input).success();
+    assert_eq!(output.lines().filter(|line| *line == "OK").count(), 100, "{output}");
 
-    scene.runs(python("tests/clients/tls.py"));
-    scene.runs(javascript("tests/clients/tls_ioredis.js"));
-    scene.runs(javascript("tests/clients/tls_node_redis.js"));
-    redis_rs(&scene);
+    cluster.run_client(python("tests/clients/tls.py"));
+    cluster.run_client(javascript("tests/clients/tls_ioredis.js"));
+    cluster.run_client(javascript("tests/clients/tls_node_redis.js"));
+    redis_rs(&cluster);
 
     let old = Redis::start(&[]);
-    let (from, to) = (&scene.addresses()[0], old.address().to_string());
+    let (from, to) = (&cluster.addresses()[0], old.address().to_string());
     let files = &options[1..7];
     cli(&[&["export", from, &to, "--once", "--tls-only", "cluster"], files].concat()).success();
-    assert_eq!(text(&ask(old.address(), "GET rs:7").expect("a reply")), "7");
+    assert_eq!(text(&query(old.address(), "GET rs:7").expect("a reply")), "7");
 }
 
-fn redis_rs(scene: &Scene) {
-    let read = |name| fs::read(scene.certificates.path(name)).expect("it was written");
+fn redis_rs(cluster: &TlsCluster) {
+    let read = |name| fs::read(cluster.certificates.path(name)).expect("it was written");
     let own = ClientTlsConfig { client_cert: read("client.crt"), client_key: read("client.key") };
     let trusted = TlsCertificates { client_tls: Some(own), root_cert: Some(read("ca.crt")) };
-    let seed = format!("rediss://127.0.0.1:{}", scene.nodes[0].port);
+    let seed = format!("rediss://127.0.0.1:{}", cluster.nodes[0].port);
     let client = ClusterClient::builder([seed]).certs(trusted).build().expect("a valid address");
     let mut connection = client.get_connection().expect("TLS connect");
     for key in 0..100 {

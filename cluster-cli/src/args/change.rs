@@ -4,12 +4,12 @@ use std::{str::FromStr, time::Duration};
 
 use clap::{Args, Subcommand, ValueEnum};
 
-use super::{Access, Output, seconds};
+use super::{AuthOptions, Output, seconds};
 use crate::{address::Address, endpoint::Endpoint, view::SlotRange};
 
 /// Confirmation options.
 #[derive(Debug, Args)]
-pub struct Consent {
+pub struct ConfirmOptions {
     /// Skip the confirmation prompt
     #[arg(short, long)]
     pub yes: bool,
@@ -20,17 +20,17 @@ pub struct Consent {
 
 /// Options shared by the commands that change membership or slot ownership.
 #[derive(Debug, Args)]
-pub struct Pace {
+pub struct ChangeOptions {
     /// Any node of the cluster
     #[arg(short, long, value_name = "HOST:PORT", default_value = "127.0.0.1:7000")]
     pub node: Endpoint,
     #[command(flatten)]
-    pub consent: Consent,
+    pub consent: ConfirmOptions,
     /// Return as soon as the operation has started; follow migrations with `jobs watch`
     #[arg(long)]
     pub detach: bool,
     #[command(flatten)]
-    pub access: Access,
+    pub access: AuthOptions,
     #[command(flatten)]
     pub output: Output,
 }
@@ -48,7 +48,7 @@ pub struct AddNode {
     #[arg(long, value_name = "SECONDS", default_value = "3600", value_parser = seconds)]
     pub timeout: Duration,
     #[command(flatten)]
-    pub pace: Pace,
+    pub pace: ChangeOptions,
 }
 
 /// `remove-node`.
@@ -61,7 +61,7 @@ pub struct RemoveNode {
     #[arg(long, value_name = "SECONDS", default_value = "60", value_parser = seconds)]
     pub timeout: Duration,
     #[command(flatten)]
-    pub pace: Pace,
+    pub pace: ChangeOptions,
 }
 
 /// `replace-node`.
@@ -77,7 +77,7 @@ pub struct ReplaceNode {
     #[arg(long, value_name = "SECONDS", default_value = "3600", value_parser = seconds)]
     pub timeout: Duration,
     #[command(flatten)]
-    pub pace: Pace,
+    pub pace: ChangeOptions,
 }
 
 /// `add-shard`.
@@ -93,7 +93,7 @@ pub struct AddShard {
     #[arg(long, value_name = "SECONDS", default_value = "60", value_parser = seconds)]
     pub timeout: Duration,
     #[command(flatten)]
-    pub pace: Pace,
+    pub pace: ChangeOptions,
 }
 
 /// `remove-shard`.
@@ -105,7 +105,7 @@ pub struct RemoveShard {
     #[arg(long, value_name = "SECONDS", default_value = "60", value_parser = seconds)]
     pub timeout: Duration,
     #[command(flatten)]
-    pub pace: Pace,
+    pub pace: ChangeOptions,
 }
 
 /// `reshard`.
@@ -124,15 +124,15 @@ pub struct Reshard {
     #[arg(long, value_name = "SLOTS")]
     pub slots: Option<SlotList>,
     #[command(flatten)]
-    pub pace: Pace,
+    pub pace: ChangeOptions,
 }
 
 /// `rebalance`.
 #[derive(Debug, Args)]
 pub struct Rebalance {
     /// The metric to balance
-    #[arg(long, value_enum, default_value_t = Measure::Slots)]
-    pub by: Measure,
+    #[arg(long, value_enum, default_value_t = BalanceMetric::Slots)]
+    pub by: BalanceMetric,
     /// A shard's relative weight, 1 by default; a weight of 0 empties the shard
     #[arg(long = "weight", value_name = "SHARD=WEIGHT")]
     pub weights: Vec<Weight>,
@@ -143,12 +143,12 @@ pub struct Rebalance {
     #[arg(long, value_name = "SECONDS", default_value = "10", value_parser = seconds)]
     pub during: Duration,
     #[command(flatten)]
-    pub pace: Pace,
+    pub pace: ChangeOptions,
 }
 
 /// The metric that `rebalance` evens out.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub enum Measure {
+pub enum BalanceMetric {
     /// The number of slots
     Slots,
     /// The number of keys
@@ -177,7 +177,7 @@ pub struct ClusterTarget {
     #[arg(short, long, value_name = "HOST:PORT", default_value = "127.0.0.1:7000")]
     pub node: Endpoint,
     #[command(flatten)]
-    pub access: Access,
+    pub access: AuthOptions,
     #[command(flatten)]
     pub output: Output,
 }
@@ -188,18 +188,18 @@ pub enum JobsCommand {
     /// List slot migrations, newest first
     List(ClusterTarget),
     /// Show the progress of migrations until they finish
-    Watch(Chosen),
+    Watch(WatchJobs),
     /// Pause migrations; the source shard keeps serving the slots
-    Pause(Picked),
+    Pause(JobSelection),
     /// Resume paused migrations
-    Resume(Picked),
+    Resume(JobSelection),
     /// Cancel migrations; the source shard keeps the slots
-    Cancel(Picked),
+    Cancel(JobSelection),
 }
 
 /// `jobs watch`.
 #[derive(Debug, Args)]
-pub struct Chosen {
+pub struct WatchJobs {
     /// Job IDs or ID prefixes; by default, all active jobs
     #[arg(value_name = "ID")]
     pub ids: Vec<String>,
@@ -209,7 +209,7 @@ pub struct Chosen {
 
 /// `jobs pause`, `jobs resume` and `jobs cancel`.
 #[derive(Debug, Args)]
-pub struct Picked {
+pub struct JobSelection {
     /// Job IDs or ID prefixes
     #[arg(value_name = "ID", required_unless_present = "all")]
     pub ids: Vec<String>,
@@ -236,7 +236,7 @@ pub struct Operate {
     #[arg(long, value_name = "SECONDS", default_value = "10", value_parser = seconds)]
     pub every: Duration,
     #[command(flatten)]
-    pub access: Access,
+    pub access: AuthOptions,
 }
 
 /// `drain`.
@@ -252,9 +252,9 @@ pub struct Drain {
     #[arg(long, value_name = "SECONDS", default_value = "10", value_parser = seconds)]
     pub timeout: Duration,
     #[command(flatten)]
-    pub consent: Consent,
+    pub consent: ConfirmOptions,
     #[command(flatten)]
-    pub access: Access,
+    pub access: AuthOptions,
     #[command(flatten)]
     pub output: Output,
 }
@@ -288,7 +288,7 @@ pub struct ConfigSet {
     #[arg(long)]
     pub rewrite: bool,
     #[command(flatten)]
-    pub consent: Consent,
+    pub consent: ConfirmOptions,
     #[command(flatten)]
     pub target: ClusterTarget,
 }
@@ -344,7 +344,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn slots_are_read_as_they_are_printed() {
+    fn slot_list_parses_printed_form() {
         assert_eq!("0-100,200".parse(), Ok(SlotList(vec![(0, 100), (200, 200)])));
         assert_eq!("0-5, 7".parse(), Ok(SlotList(vec![(0, 5), (7, 7)])));
         for text in ["", "5-3", "16384", "0-", "a", "1,,2"] {
@@ -353,7 +353,7 @@ mod tests {
     }
 
     #[test]
-    fn a_weight_may_belong_to_an_address() {
+    fn weight_accepts_address_as_shard_name() {
         let weight = Weight { shard: "[::1]:7000".into(), weight: 2.5 };
         assert_eq!("[::1]:7000=2.5".parse(), Ok(weight));
         for text in ["A", "A=", "A=-1", "A=NaN", "A=inf"] {

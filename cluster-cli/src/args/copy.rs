@@ -3,12 +3,12 @@
 use clap::Args;
 
 use super::password::{Password, SOURCE, TARGET};
-use super::{Access, Consent, Output};
-use crate::{endpoint::Endpoint, login::Login, selection::Selection};
+use super::{AuthOptions, ConfirmOptions, Output};
+use crate::{endpoint::Endpoint, login::Credentials, selection::Selection};
 
 /// The Redis or Valkey server being migrated from.
 #[derive(Debug, Args)]
-pub struct OldServer {
+pub struct SourceServer {
     /// The source Redis or Valkey server, or any master of its cluster
     #[arg(value_name = "OLD:PORT")]
     pub address: Endpoint,
@@ -19,10 +19,10 @@ pub struct OldServer {
     pub source_password: Password<SOURCE>,
 }
 
-impl OldServer {
+impl SourceServer {
     /// Returns the credentials for the source server.
-    pub fn login(&self) -> Login {
-        Login::new(self.source_user.as_deref(), self.source_password.as_deref())
+    pub fn login(&self) -> Credentials {
+        Credentials::new(self.source_user.as_deref(), self.source_password.as_deref())
     }
 }
 
@@ -30,7 +30,7 @@ impl OldServer {
 #[derive(Debug, Args)]
 pub struct Import {
     #[command(flatten)]
-    pub source: OldServer,
+    pub source: SourceServer,
     /// Any node of the cluster
     #[arg(value_name = "HOST:PORT", default_value = "127.0.0.1:7000")]
     pub node: Endpoint,
@@ -42,11 +42,11 @@ pub struct Import {
     #[arg(long)]
     pub replace: bool,
     #[command(flatten)]
-    pub consent: Consent,
+    pub consent: ConfirmOptions,
     #[command(flatten)]
     pub selection: Selection,
     #[command(flatten)]
-    pub access: Access,
+    pub access: AuthOptions,
     #[command(flatten)]
     pub output: Output,
 }
@@ -67,7 +67,7 @@ pub struct Export {
     #[arg(long)]
     pub replace: bool,
     #[command(flatten)]
-    pub consent: Consent,
+    pub consent: ConfirmOptions,
     /// ACL user on the target server, instead of the default user
     #[arg(long, env = "QUORIS_TARGET_USER", value_name = "NAME")]
     pub target_user: Option<String>,
@@ -76,7 +76,7 @@ pub struct Export {
     #[command(flatten)]
     pub selection: Selection,
     #[command(flatten)]
-    pub access: Access,
+    pub access: AuthOptions,
     #[command(flatten)]
     pub output: Output,
 }
@@ -85,7 +85,7 @@ pub struct Export {
 #[derive(Debug, Args)]
 pub struct Compare {
     #[command(flatten)]
-    pub source: OldServer,
+    pub source: SourceServer,
     /// Any node of the cluster that replicates the source
     #[arg(value_name = "HOST:PORT", default_value = "127.0.0.1:7000")]
     pub node: Endpoint,
@@ -95,7 +95,7 @@ pub struct Compare {
     #[command(flatten)]
     pub selection: Selection,
     #[command(flatten)]
-    pub access: Access,
+    pub access: AuthOptions,
     #[command(flatten)]
     pub output: Output,
 }

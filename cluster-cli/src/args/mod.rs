@@ -2,7 +2,7 @@
 
 mod change;
 mod copy;
-mod look;
+mod inspect;
 mod password;
 
 use std::{path::PathBuf, time::Duration};
@@ -11,14 +11,14 @@ use clap::{Args, Parser, Subcommand, ValueHint};
 use clap_complete::Shell;
 
 pub use self::change::{
-    AddNode, AddShard, ClusterTarget, ConfigCommand, ConfigGet, ConfigSet, Consent, Drain, Jobs,
-    JobsCommand, Measure, Operate, Pace, Picked, Rebalance, RemoveNode, RemoveShard, ReplaceNode,
+    AddNode, AddShard, ClusterTarget, ConfigCommand, ConfigGet, ConfigSet, ConfirmOptions, Drain, Jobs,
+    JobsCommand, BalanceMetric, Operate, ChangeOptions, JobSelection, Rebalance, RemoveNode, RemoveShard, ReplaceNode,
     Reshard,
 };
 pub use self::copy::{Compare, Export, Import};
-pub use self::look::{Ask, Target, Top};
+pub use self::inspect::{PingNode, Target, Top};
 use self::password::{CLUSTER, Password};
-use crate::{endpoint::Endpoint, log::Since, selection::Selection};
+use crate::{endpoint::Endpoint, log::TimeSpec, selection::Selection};
 
 const EXIT_CODES: &str = "\
 Exit codes:
@@ -140,7 +140,7 @@ pub enum Command {
         command: LogCommand,
     },
     /// Check that a node responds to PING
-    Ping(Ask),
+    Ping(PingNode),
     /// Run a local demo cluster until Ctrl-C
     Demo(Demo),
     /// Print a shell completion script
@@ -220,17 +220,17 @@ pub struct Events {
     /// Start time: relative (15m, 2h, 7d) or a timestamp as printed. Without it, show the last 100
     /// events
     #[arg(long, value_name = "TIME")]
-    pub since: Option<Since>,
+    pub since: Option<TimeSpec>,
     /// Print one JSON document per event
     #[arg(long)]
     pub json: bool,
     #[command(flatten)]
-    pub access: Access,
+    pub access: AuthOptions,
 }
 
 /// Authentication options.
 #[derive(Debug, Args)]
-pub struct Access {
+pub struct AuthOptions {
     #[command(flatten)]
     pub password: Password<CLUSTER>,
 }
@@ -254,12 +254,12 @@ pub struct Create {
     #[arg(long, value_name = "N", default_value_t = 2)]
     pub replicas: usize,
     #[command(flatten)]
-    pub consent: Consent,
+    pub consent: ConfirmOptions,
     /// How long to wait for the cluster to form
     #[arg(long, value_name = "SECONDS", default_value = "60", value_parser = seconds)]
     pub timeout: Duration,
     #[command(flatten)]
-    pub access: Access,
+    pub access: AuthOptions,
     #[command(flatten)]
     pub output: Output,
 }
@@ -271,12 +271,12 @@ pub struct Failover {
     #[arg(value_name = "HOST:PORT")]
     pub node: Endpoint,
     #[command(flatten)]
-    pub consent: Consent,
+    pub consent: ConfirmOptions,
     /// How long to wait for the leadership transfer
     #[arg(long, value_name = "SECONDS", default_value = "10", value_parser = seconds)]
     pub timeout: Duration,
     #[command(flatten)]
-    pub access: Access,
+    pub access: AuthOptions,
     #[command(flatten)]
     pub output: Output,
 }
@@ -294,7 +294,7 @@ pub struct Backup {
     #[arg(value_name = "HOST:PORT", default_value = "127.0.0.1:7000")]
     pub node: Endpoint,
     #[command(flatten)]
-    pub access: Access,
+    pub access: AuthOptions,
     #[command(flatten)]
     pub output: Output,
 }
@@ -324,7 +324,7 @@ pub struct PointInTime {
     /// Point-in-time recovery: replay the archived log up to this time (15m, 2h, or
     /// 2026-01-31T12:30 in UTC)
     #[arg(long, value_name = "TIME", requires = "archive")]
-    pub until: Option<Since>,
+    pub until: Option<TimeSpec>,
     /// The nodes' archive-dir, or a copy of it
     #[arg(long, value_name = "DIR", requires = "until", value_hint = ValueHint::DirPath)]
     pub archive: Option<PathBuf>,
@@ -360,7 +360,7 @@ pub struct Restore {
     #[command(flatten)]
     pub selection: Selection,
     #[command(flatten)]
-    pub access: Access,
+    pub access: AuthOptions,
     #[command(flatten)]
     pub output: Output,
 }
@@ -379,7 +379,7 @@ pub struct Repair {
     #[arg(long)]
     pub accept_loss: bool,
     #[command(flatten)]
-    pub access: Access,
+    pub access: AuthOptions,
     #[command(flatten)]
     pub output: Output,
 }

@@ -22,24 +22,24 @@ use crate::{
     args::Demo,
     create::{Formed, form},
     endpoint::Endpoint,
-    failure::{Failure, Outcome},
-    output::{say, tell},
-    program::node_program,
+    failure::{Failure, CliResult},
+    output::{print_line, eprint_line},
+    program::node_binary,
     progress::Progress,
-    stop::Stop,
+    stop::ShutdownSignals,
 };
 
-const FORM_WITHIN: Duration = Duration::from_mins(1);
+const FORM_TIMEOUT: Duration = Duration::from_mins(1);
 const BUS_PORT_OFFSET: u16 = 10_000;
 /// The minimum offset of a process's dashboard port from its first node's port. It grows with the
 /// node count.
 const ADMIN_PORT_OFFSET: u16 = 100;
 
 /// Runs the command until a signal ends it.
-pub async fn run(args: &Demo) -> Outcome {
-    let mut stop = Stop::listen()?;
-    let home = Home::open(args.dir.as_deref())?;
-    let program = node_program(args.node_binary.as_deref())?;
+pub async fn run(args: &Demo) -> CliResult {
+    let mut stop = ShutdownSignals::listen()?;
+    let data_root = DataRoot::open(args.dir.as_deref())?;
+    let program = node_binary(args.node_binary.as_deref())?;
     let addresses = addresses(args)?;
     let mut processes = Vec::new();
     let nodes_per_process = if args.hosts { layout(args).1 } else { 1 };
@@ -49,7 +49,7 @@ pub async fn run(args: &Demo) -> Outcome {
             &program,
             nodes,
             admin_port(&nodes[0], args),
-            home.path(),
+            data_root.path(),
             &name,
         )?);
     }
@@ -57,47 +57,47 @@ pub async fn run(args: &Demo) -> Outcome {
         outcome = serve(&mut processes, args, &addresses) => outcome,
         () = stop.wait() => Ok(()),
     };
-    tell(format_args!("stopping {} nodes", addresses.len()));
-    join_all(processes.iter_mut().map(|process| process.stop(home.grace()))).await;
+    eprint_line(format_args!("stopping {} nodes", addresses.len()));
+    join_all(processes.iter_mut().map(|process| process.stop(data_root.grace()))).await;
     outcome
 }
 
-async fn serve(processes: &mut [Process], args: &Demo, addresses: &[Address]) -> Outcome {
+async fn serve(processes: &mut [Process], args: &Demo, addresses: &[Address]) -> CliResult {
     let mut progress = Progress::new(false);
     progress.step(format!("starting {} nodes", addresses.len()));
     for process in processes.iter_mut() {
         process.start()?;
     }
     for process in processes.iter_mut() {
-        process.wait_until_it_answers().await?;
+        process.wait_until_ready().await?;
     }
     let replicas = usize::from(args.nodes_per_shard) - 1;
     let nodes: Vec<_> = addresses.iter().cloned().map(Endpoint::seed).collect();
-    let formed = form(&nodes, replicas, None, FORM_WITHIN, &mut progress).await?;
+    let formed = form(&nodes, replicas, None, FORM_TIMEOUT, &mut progress).await?;
     progress.finish();
-    introduce(args, addresses, formed);
+    print_instructions(args, addresses, formed);
     let mut watched: FuturesUnordered<_> = processes.iter_mut().map(Process::keep_alive).collect();
     while watched.next().await.is_some() {}
     Err(Failure::unfinished("all nodes have exited; see the logs listed above"))
 }
 
-fn introduce(args: &Demo, addresses: &[Address], formed: Formed) {
+fn print_instructions(args: &Demo, addresses: &[Address], formed: Formed) {
     let first = &addresses[0];
     let again = if formed == Formed::Already { " (existing cluster)" } else { "" };
     let last = &addresses[addresses.len() - 1];
     let hosts =
         if args.hosts { format!(" of hosts {} to {}", first.host, last.host) } else { String::new() };
-    say(format_args!(
+    print_line(format_args!(
         "{} shards of {} nodes are running on ports {}-{}{hosts}{again}",
         args.shards, args.nodes_per_shard, first.port, last.port
     ));
     let dashboard = Address::new(&first.host, admin_port(first, args));
-    say(format_args!("  dashboard: http://{dashboard}/"));
-    say(format_args!("  redis-cli -c -p {}", first.port));
+    print_line(format_args!("  dashboard: http://{dashboard}/"));
+    print_line(format_args!("  redis-cli -c -p {}", first.port));
     // Use the invoked path, so that the line can be copied.
     let tool = std::env::args().next().unwrap_or_else(|| "cluster-cli".into());
-    say(format_args!("  {tool} status {first}"));
-    say("Press Ctrl-C to stop.");
+    print_line(format_args!("  {tool} status {first}"));
+    print_line("Press Ctrl-C to stop.");
 }
 
 /// Returns the dashboard port of the process whose first node is `first`.
@@ -106,39 +106,39 @@ fn admin_port(first: &Address, args: &Demo) -> u16 {
 }
 
 /// The parent of the nodes' data directories: `--dir`, or a temporary directory.
-enum Home {
-    Kept(PathBuf),
-    Passing(TempDir),
+enum DataRoot {
+    Persistent(PathBuf),
+    Temporary(TempDir),
 }
 
-impl Home {
-    fn open(dir: Option<&Path>) -> Outcome<Self> {
+impl DataRoot {
+    fn open(dir: Option<&Path>) -> CliResult<Self> {
         let refused = |what: String, error: std::io::Error| {
             Failure::refused(format!("cannot create {what}: {error}; choose another directory with --dir"))
         };
         let Some(dir) = dir else {
             let made = tempfile::Builder::new().prefix("quoris-demo-").tempdir();
             return made
-                .map(Self::Passing)
+                .map(Self::Temporary)
                 .map_err(|error| refused("a temporary directory".into(), error));
         };
         let made = fs::create_dir_all(dir).and_then(|()| dir.canonicalize());
-        made.map(Self::Kept).map_err(|error| refused(dir.display().to_string(), error))
+        made.map(Self::Persistent).map_err(|error| refused(dir.display().to_string(), error))
     }
 
     /// How long a node may take to shut down. With persistent data it may wait for a leadership
     /// transfer; with temporary data there is nothing to protect.
     fn grace(&self) -> Duration {
         match self {
-            Self::Kept(_) => Duration::from_secs(15),
-            Self::Passing(_) => Duration::from_secs(1),
+            Self::Persistent(_) => Duration::from_secs(15),
+            Self::Temporary(_) => Duration::from_secs(1),
         }
     }
 
     fn path(&self) -> &Path {
         match self {
-            Self::Kept(path) => path,
-            Self::Passing(dir) => dir.path(),
+            Self::Persistent(path) => path,
+            Self::Temporary(dir) => dir.path(),
         }
     }
 }
@@ -153,7 +153,7 @@ fn layout(args: &Demo) -> (u16, u16) {
 }
 
 /// Returns the nodes' addresses, host by host, after checking that all needed ports are free.
-fn addresses(args: &Demo) -> Outcome<Vec<Address>> {
+fn addresses(args: &Demo) -> CliResult<Vec<Address>> {
     let (hosts, count) = layout(args);
     let last = args.port.checked_add(count - 1 + BUS_PORT_OFFSET);
     if last.is_none() || count > BUS_PORT_OFFSET {

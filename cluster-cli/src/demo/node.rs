@@ -15,16 +15,16 @@ use tokio::{
 
 use crate::{
     address::Address,
-    failure::{Failure, Outcome},
-    output::tell,
-    wire::Connection,
+    failure::{Failure, CliResult},
+    output::eprint_line,
+    connection::Connection,
 };
 
-const ANSWER_WITHIN: Duration = Duration::from_secs(20);
+const STARTUP_TIMEOUT: Duration = Duration::from_secs(20);
 /// A process that exits this soon after starting is not restarted, because it would fail again.
-const HOPELESS_WITHIN: Duration = Duration::from_secs(3);
-const RESTART_AFTER: Duration = Duration::from_secs(10);
-const POLL_EVERY: Duration = Duration::from_millis(50);
+const MIN_UPTIME: Duration = Duration::from_secs(3);
+const RESTART_DELAY: Duration = Duration::from_secs(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// A child process and the settings needed to restart it.
 pub struct Process {
@@ -46,7 +46,7 @@ impl Process {
         admin_port: u16,
         home: &Path,
         name: &str,
-    ) -> Outcome<Self> {
+    ) -> CliResult<Self> {
         let dir = home.join(name);
         fs::create_dir_all(&dir)
             .map_err(|error| Failure::refused(format!("cannot create {}: {error}", dir.display())))?;
@@ -64,7 +64,7 @@ impl Process {
     }
 
     /// Starts the process; its output goes to its log.
-    pub fn start(&mut self) -> Outcome {
+    pub fn start(&mut self) -> CliResult {
         let path = self.log_path();
         let log = File::options().create(true).append(true).open(&path);
         let logs = log.and_then(|log| Ok((log.try_clone()?, log)));
@@ -93,20 +93,20 @@ impl Process {
     }
 
     /// Waits until every node responds to `PING`.
-    pub async fn wait_until_it_answers(&mut self) -> Outcome {
-        let deadline = Instant::now() + ANSWER_WITHIN;
+    pub async fn wait_until_ready(&mut self) -> CliResult {
+        let deadline = Instant::now() + STARTUP_TIMEOUT;
         for address in self.addresses.clone() {
             self.wait_for(&address, deadline).await?;
         }
         Ok(())
     }
 
-    async fn wait_for(&mut self, address: &Address, deadline: Instant) -> Outcome {
+    async fn wait_for(&mut self, address: &Address, deadline: Instant) -> CliResult {
         loop {
             if let Some(child) = &mut self.child
                 && let Ok(Some(status)) = child.try_wait()
             {
-                let reason = self.last_words();
+                let reason = self.last_log_line();
                 return Err(Failure::refused(format!(
                     "the node on {address} exited ({status}): {reason}"
                 )));
@@ -115,12 +115,12 @@ impl Process {
             if Instant::now() >= deadline {
                 return Err(failure);
             }
-            sleep(POLL_EVERY).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 
     /// Returns the last line of the log, which usually says why the process exited.
-    fn last_words(&self) -> String {
+    fn last_log_line(&self) -> String {
         let path = self.log_path();
         let log = fs::read_to_string(&path).unwrap_or_default();
         let line = log.lines().rev().find(|line| !line.trim().is_empty());
@@ -134,25 +134,25 @@ impl Process {
             let ended = child.wait().await;
             let how = ended.map_or_else(|error| error.to_string(), |status| status.to_string());
             self.child = None;
-            if self.started.elapsed() < HOPELESS_WITHIN {
-                let reason = self.last_words();
-                tell(format_args!(
+            if self.started.elapsed() < MIN_UPTIME {
+                let reason = self.last_log_line();
+                eprint_line(format_args!(
                     "{} exited immediately ({how}): {reason}; not restarting it",
                     self.address()
                 ));
                 return;
             }
-            let seconds = RESTART_AFTER.as_secs();
-            tell(format_args!(
+            let seconds = RESTART_DELAY.as_secs();
+            eprint_line(format_args!(
                 "{} exited ({how}); restarting it in {seconds} s",
                 self.address()
             ));
-            sleep(RESTART_AFTER).await;
+            sleep(RESTART_DELAY).await;
             if let Err(failure) = self.start() {
-                tell(format_args!("cannot restart {}: {failure}", self.address()));
+                eprint_line(format_args!("cannot restart {}: {failure}", self.address()));
                 return;
             }
-            tell(format_args!("{} restarted", self.address()));
+            eprint_line(format_args!("{} restarted", self.address()));
         }
     }
 

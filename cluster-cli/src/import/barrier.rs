@@ -7,11 +7,11 @@ use tokio::time::{Instant, sleep};
 
 use super::{
     copy::Copier,
-    facts::facts,
+    info::fetch_info,
     source::{Position, Source},
     values::{call, retryable},
 };
-use crate::{failure::Outcome, table::counted};
+use crate::{failure::CliResult, table::pluralize};
 
 /// How often a follower's position is checked.
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
@@ -28,7 +28,7 @@ impl Copier<'_> {
     /// 2. The follower of each master reaches the end of its stream.
     /// 3. Everything that the followers have noted is copied, and the functions are compared.
     /// 4. Ownership is still the same, no follower has lost its place, and the target has lost nothing.
-    pub(super) async fn catch_up(&mut self, timeout: Duration) -> Outcome<Attempt> {
+    pub(super) async fn catch_up(&mut self, timeout: Duration) -> CliResult<Attempt> {
         let deadline = Instant::now() + timeout;
         if let Err(obstacle) = self.check_settled().await? {
             return Ok(Err(obstacle));
@@ -42,7 +42,7 @@ impl Copier<'_> {
         }
         {
             let mut changes = self.inbox.changes.borrow_mut();
-            self.streams.iter().for_each(|(db, key)| changes.note(*db, key));
+            self.streams.iter().for_each(|(db, key)| changes.mark_dirty(*db, key));
             changes.has_new_functions = true;
         }
         let mut backoff = crate::retry::backoff_from(RETRY_INTERVAL);
@@ -51,12 +51,12 @@ impl Copier<'_> {
             if let Some(error) = &self.last_error {
                 return Ok(Err(error.clone()));
             }
-            if self.has_all() && self.inbox.changes.borrow().is_empty() {
+            if self.is_full_copy_done() && self.inbox.changes.borrow().is_empty() {
                 break;
             }
             if Instant::now() >= deadline {
                 // The count tells a busy source from a stalled copy.
-                let copied = counted(self.changes, "change");
+                let copied = pluralize(self.changes, "change");
                 return Ok(Err(format!("the copy has not caught up after {copied}")));
             }
             if has_worked {
@@ -75,7 +75,7 @@ impl Copier<'_> {
         if let Err(obstacle) = self.check_settled().await? {
             return Ok(Err(obstacle));
         }
-        let is_intact = self.has_all() && self.inbox.changes.borrow().unswept.is_empty();
+        let is_intact = self.is_full_copy_done() && self.inbox.changes.borrow().unswept.is_empty();
         if !is_intact || self.source.layout.ownership() != ownership {
             return Ok(Err("the topology has changed during the final check".to_owned()));
         }
@@ -83,24 +83,24 @@ impl Copier<'_> {
     }
 
     /// Refreshes both topologies and checks that slot ownership is unambiguous.
-    async fn check_settled(&mut self) -> Outcome<Attempt> {
-        self.source.ask_all().await?;
+    async fn check_settled(&mut self) -> CliResult<Attempt> {
+        self.source.refresh_all().await?;
         self.adopt_layouts().await?;
         let target = &self.target.layout;
         // A migration in the target only matters while keys that are gone are searched there.
         let needs_target = !target.is_served() || !self.inbox.changes.borrow().unswept.is_empty();
-        let problem = self.source.layout.problem().or(target.problem().filter(|_| needs_target));
-        Ok(problem.map_or(Ok(()), |problem| Err(problem.to_owned())))
+        let error = self.source.layout.problem().or(target.problem().filter(|_| needs_target));
+        Ok(error.map_or(Ok(()), |error| Err(error.to_owned())))
     }
 }
 
 /// Waits until the follower of a source has noted every write that was acknowledged before this call.
-async fn reach_end(source: &Source, deadline: Instant) -> Outcome<Attempt> {
+async fn reach_end(source: &Source, deadline: Instant) -> CliResult<Attempt> {
     let mut server = source.connect().await?;
     // A deposed Quoris leader cannot answer a read, so the offset that follows is current.
     call(&mut server, &["EXISTS", &key_of(source)]).await?;
-    let facts = facts(&mut server).await?;
-    let (stream, end) = facts.stream();
+    let info = fetch_info(&mut server).await?;
+    let (stream, end) = info.stream();
     let began = source.position.borrow().clone();
     loop {
         let has_reached = match (&*source.position.borrow(), &began) {

@@ -12,22 +12,22 @@ use quoris_resp::Reply;
 use tokio::time::Instant;
 
 use super::layout::Slots;
-use crate::{selection::Named, view::SLOT_COUNT, wire::Read};
+use crate::{selection::DbKey, view::SLOT_COUNT, connection::ReplyExt};
 
 /// A value of at least this size is not copied again immediately, so that one large, hot key cannot
 /// starve the others.
-const BIG_BYTES: usize = 256 << 10;
+const LARGE_VALUE_BYTES: usize = 256 << 10;
 /// The cooldown of a large value is one millisecond per this many bytes.
 const BYTES_PER_MS: usize = 10 << 10;
 
 /// The keys and slots whose copy at the target may be outdated.
 #[derive(Debug, Default)]
 pub struct Changes {
-    keys: BTreeSet<Named>,
+    keys: BTreeSet<DbKey>,
     /// The keys of the current round, with the next one last.
-    round: Vec<Named>,
+    round: Vec<DbKey>,
     /// When each large value may be copied again.
-    rests: BTreeMap<Named, Instant>,
+    cooldowns: BTreeMap<DbKey, Instant>,
     /// Function libraries may have changed.
     pub has_new_functions: bool,
     /// Slots in which any key of the source may have been created or changed.
@@ -38,7 +38,7 @@ pub struct Changes {
 
 impl Changes {
     /// Marks a key as possibly changed.
-    pub fn note(&mut self, db: u16, key: &[u8]) {
+    pub fn mark_dirty(&mut self, db: u16, key: &[u8]) {
         self.keys.insert((db, key.to_vec()));
     }
 
@@ -58,7 +58,7 @@ impl Changes {
     }
 
     /// One of the keys that are to be copied.
-    pub fn any(&self) -> Option<&Named> {
+    pub fn any(&self) -> Option<&DbKey> {
         self.round.last().or(self.keys.first())
     }
 
@@ -69,44 +69,44 @@ impl Changes {
 
     /// Takes up to `count` keys from the current round. Keys that changed during a round wait for
     /// the next one. `is_last` ignores the cooldowns of large values.
-    pub fn take(&mut self, count: usize, is_last: bool) -> Vec<Named> {
+    pub fn take(&mut self, count: usize, is_last: bool) -> Vec<DbKey> {
         if self.round.is_empty() {
             self.round = std::mem::take(&mut self.keys).into_iter().rev().collect();
         }
         let (now, mut taken) = (Instant::now(), Vec::new());
         while taken.len() < count {
-            let Some(named) = self.round.pop() else { break };
-            if !is_last && self.rests.get(&named).is_some_and(|until| *until > now) {
-                self.keys.insert(named);
+            let Some(db_key) = self.round.pop() else { break };
+            if !is_last && self.cooldowns.get(&db_key).is_some_and(|until| *until > now) {
+                self.keys.insert(db_key);
                 continue;
             }
-            self.rests.remove(&named);
-            taken.push(named);
+            self.cooldowns.remove(&db_key);
+            taken.push(db_key);
         }
         taken
     }
 
     /// Starts the cooldown of a key that was just copied, if its value is large.
-    pub fn copied(&mut self, named: &Named, bytes: usize) {
-        if bytes >= BIG_BYTES {
-            let rest = Duration::from_millis((bytes / BYTES_PER_MS) as u64);
-            self.rests.insert(named.clone(), Instant::now() + rest);
+    pub fn copied(&mut self, db_key: &DbKey, bytes: usize) {
+        if bytes >= LARGE_VALUE_BYTES {
+            let cooldown = Duration::from_millis((bytes / BYTES_PER_MS) as u64);
+            self.cooldowns.insert(db_key.clone(), Instant::now() + cooldown);
         }
     }
 
     /// Notes what a propagated command may have changed on a server that owns `slots`. `db` is the
     /// database selected in its stream. Returns false if the table does not say which keys that is.
-    pub fn hear(
+    pub fn record_write(
         &mut self,
-        words: &[&[u8]],
+        args: &[&[u8]],
         db: &mut u16,
         slots: &Slots,
         table: &CommandTable,
     ) -> bool {
-        let Some(name) = words.first().map(|name| name.to_ascii_lowercase()) else { return true };
-        let number = |at: usize| std::str::from_utf8(words.get(at)?).ok()?.parse::<u16>().ok();
+        let Some(name) = args.first().map(|name| name.to_ascii_lowercase()) else { return true };
+        let number = |at: usize| std::str::from_utf8(args.get(at)?).ok()?.parse::<u16>().ok();
         let is_subcommand =
-            |name: &[u8]| words.get(1).is_some_and(|it| it.eq_ignore_ascii_case(name));
+            |name: &[u8]| args.get(1).is_some_and(|it| it.eq_ignore_ascii_case(name));
         match &name[..] {
             b"select" => *db = number(1).unwrap_or(0),
             b"flushall" | b"flushdb" => self.unswept.extend(slots),
@@ -114,7 +114,7 @@ impl Changes {
             // TRIMSLOTS RANGES count first last [first last ...]
             b"trimslots" => {
                 let ranges =
-                    (3..words.len()).step_by(2).filter_map(|at| number(at).zip(number(at + 1)));
+                    (3..args.len()).step_by(2).filter_map(|at| number(at).zip(number(at + 1)));
                 let trimmed = ranges.flat_map(|(first, last)| first..=last);
                 self.unswept.extend(trimmed.filter(|slot| usize::from(*slot) < SLOT_COUNT));
             }
@@ -124,18 +124,18 @@ impl Changes {
             b"cluster" if is_subcommand(b"syncslots") => {}
             b"ping" | b"multi" | b"exec" | b"publish" | b"spublish" | b"script" => {}
             _ => {
-                let Some(keys) = table.keys(&name, words) else { return false };
-                keys.iter().for_each(|key| self.note(*db, key));
+                let Some(keys) = table.keys(&name, args) else { return false };
+                keys.iter().for_each(|key| self.mark_dirty(*db, key));
                 // `MOVE` and `COPY … DB` also write to another database.
-                let there = match &name[..] {
+                let other_db = match &name[..] {
                     b"move" => number(2),
-                    b"copy" => (3..words.len())
-                        .rfind(|at| words[*at].eq_ignore_ascii_case(b"db"))
+                    b"copy" => (3..args.len())
+                        .rfind(|at| args[*at].eq_ignore_ascii_case(b"db"))
                         .and_then(|at| number(at + 1)),
                     _ => None,
                 };
-                if let Some((there, key)) = there.zip(keys.last()) {
-                    self.note(there, key);
+                if let Some((other_db, key)) = other_db.zip(keys.last()) {
+                    self.mark_dirty(other_db, key);
                 }
             }
         }
@@ -145,11 +145,11 @@ impl Changes {
 
 /// The key positions of a server's commands, from `COMMAND`.
 #[derive(Debug, Default)]
-pub struct CommandTable(BTreeMap<Vec<u8>, Place>);
+pub struct CommandTable(BTreeMap<Vec<u8>, KeyPositions>);
 
 /// The first key, last key (counted from the end if negative) and step of a command.
 #[derive(Clone, Copy, Debug)]
-struct Place {
+struct KeyPositions {
     first: i64,
     last: i64,
     step: i64,
@@ -166,28 +166,28 @@ impl CommandTable {
     }
 
     fn add(&mut self, command: &Reply) {
-        let [name, _, flags, first, last, step, rest @ ..] = command.items() else { return };
+        let [name, _, flags, first, last, step, cooldown @ ..] = command.items() else { return };
         let number = |reply: &Reply| reply.as_integer().unwrap_or(0);
         let is_movable = flags.items().iter().any(|flag| flag.as_str() == Some("movablekeys"));
-        let place =
-            Place { first: number(first), last: number(last), step: number(step), is_movable };
+        let spec =
+            KeyPositions { first: number(first), last: number(last), step: number(step), is_movable };
         let name = name.as_bytes().unwrap_or_default().to_ascii_lowercase();
-        self.0.insert(name, place);
+        self.0.insert(name, spec);
         // Since Redis 7.0, subcommands have their own entries, such as `xgroup|create`.
-        let subcommands = rest.get(3).map(Read::items).unwrap_or_default();
+        let subcommands = cooldown.get(3).map(ReplyExt::items).unwrap_or_default();
         subcommands.iter().for_each(|command| self.add(command));
     }
 
     /// Returns the keys of a command, or `None` if that needs `COMMAND GETKEYS`.
-    fn keys<'a>(&self, name: &[u8], words: &[&'a [u8]]) -> Option<Vec<&'a [u8]>> {
-        let full = words.get(1).map(|sub| [name, b"|", &sub.to_ascii_lowercase()].concat());
-        let place = full.and_then(|full| self.0.get(&full)).or_else(|| self.0.get(name))?;
-        if place.is_movable || place.first <= 0 || place.step <= 0 {
+    fn keys<'a>(&self, name: &[u8], args: &[&'a [u8]]) -> Option<Vec<&'a [u8]>> {
+        let full = args.get(1).map(|sub| [name, b"|", &sub.to_ascii_lowercase()].concat());
+        let spec = full.and_then(|full| self.0.get(&full)).or_else(|| self.0.get(name))?;
+        if spec.is_movable || spec.first <= 0 || spec.step <= 0 {
             return None;
         }
-        let last = if place.last < 0 { words.len() as i64 + place.last } else { place.last };
-        let places = (place.first..=last).step_by(place.step as usize);
-        Some(places.filter_map(|at| words.get(at as usize).copied()).collect())
+        let last = if spec.last < 0 { args.len() as i64 + spec.last } else { spec.last };
+        let positions = (spec.first..=last).step_by(spec.step as usize);
+        Some(positions.filter_map(|at| args.get(at as usize).copied()).collect())
     }
 }
 
@@ -222,7 +222,7 @@ mod tests {
     }
 
     #[test]
-    fn a_write_names_its_keys() {
+    fn write_marks_its_keys_dirty() {
         let cases: [(&str, &[(u16, &str)]); 8] = [
             ("SET a 1", &[(0, "a")]),
             ("mset a 1 b 2", &[(0, "a"), (0, "b")]),
@@ -235,16 +235,16 @@ mod tests {
         ];
         for (write, expected) in cases {
             let mut changes = Changes::default();
-            let words: Vec<_> = write.split(' ').map(str::as_bytes).collect();
-            assert!(changes.hear(&words, &mut 0, &Slots::new(), &table()), "{write}");
-            let expected: Vec<Named> =
+            let args: Vec<_> = write.split(' ').map(str::as_bytes).collect();
+            assert!(changes.record_write(&args, &mut 0, &Slots::new(), &table()), "{write}");
+            let expected: Vec<DbKey> =
                 expected.iter().map(|(db, key)| (*db, key.as_bytes().to_vec())).collect();
             assert_eq!(changes.take(10, false), expected, "{write}");
         }
         let mut changes = Changes::default();
         for asked in ["SORT a STORE b", "NEWCOMMAND a"] {
-            let words: Vec<_> = asked.split(' ').map(str::as_bytes).collect();
-            assert!(!changes.hear(&words, &mut 0, &Slots::new(), &table()), "{asked}");
+            let args: Vec<_> = asked.split(' ').map(str::as_bytes).collect();
+            assert!(!changes.record_write(&args, &mut 0, &Slots::new(), &table()), "{asked}");
         }
     }
 
@@ -259,25 +259,25 @@ mod tests {
         ];
         for (write, unscanned, unswept) in cases {
             let mut changes = Changes::default();
-            let words: Vec<_> = write.split(' ').map(str::as_bytes).collect();
-            assert!(changes.hear(&words, &mut 0, &Slots::from([7]), &table()), "{write}");
+            let args: Vec<_> = write.split(' ').map(str::as_bytes).collect();
+            assert!(changes.record_write(&args, &mut 0, &Slots::from([7]), &table()), "{write}");
             assert!(changes.unscanned.iter().eq(unscanned), "{write}");
             assert!(changes.unswept.iter().eq(unswept), "{write}");
         }
     }
 
     #[test]
-    fn every_key_has_its_turn_and_big_ones_rest() {
+    fn keys_are_taken_fairly_and_large_values_cool_down() {
         let mut changes = Changes::default();
-        [b"a", b"b", b"c"].iter().for_each(|key| changes.note(0, *key));
+        [b"a", b"b", b"c"].iter().for_each(|key| changes.mark_dirty(0, *key));
         let names =
-            |taken: Vec<Named>| -> Vec<u8> { taken.iter().map(|(_, key)| key[0]).collect() };
+            |taken: Vec<DbKey>| -> Vec<u8> { taken.iter().map(|(_, key)| key[0]).collect() };
         assert_eq!(names(changes.take(1, false)), b"a");
-        changes.note(0, b"a");
+        changes.mark_dirty(0, b"a");
         assert_eq!(names(changes.take(9, false)), b"bc", "a key that changes again waits for the next round");
         assert_eq!(names(changes.take(9, false)), b"a");
         changes.copied(&(0, b"a".to_vec()), 100 << 20);
-        changes.note(0, b"a");
+        changes.mark_dirty(0, b"a");
         assert_eq!((names(changes.take(9, false)), changes.len()), (vec![], 1));
         assert_eq!(names(changes.take(9, true)), b"a");
     }

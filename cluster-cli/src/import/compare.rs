@@ -2,16 +2,16 @@
 
 use quoris_resp::{Reply, encode_command};
 
-use super::{facts::facts, source::COMMAND_TIMEOUT};
+use super::{info::fetch_info, source::COMMAND_TIMEOUT};
 use crate::{
-    failure::Outcome,
-    selection::{Named, Selection},
-    wire::Connection,
+    failure::CliResult,
+    selection::{DbKey, Selection},
+    connection::Connection,
     writer::{Request, Writer},
 };
 
 /// The number of random keys sampled per database.
-const SAMPLE: usize = 500;
+const SAMPLE_SIZE: usize = 500;
 /// Larger collections are compared by length only.
 const ELEMENTS_MAX: i64 = 10_000;
 
@@ -27,27 +27,27 @@ const READS: [(&str, &str, &[&str], bool); 6] = [
 ];
 
 #[derive(Debug, Default)]
-pub struct Compared {
+pub struct CompareResult {
     /// The number of equal keys.
     pub equal: u64,
-    pub differing: Vec<Named>,
+    pub differing: Vec<DbKey>,
 }
 
 /// Compares a random sample of the selected keys in each database.
 pub async fn sample(
     server: &mut Connection,
-    wanted: &Selection,
+    selection: &Selection,
     cluster: &mut Writer,
-) -> Outcome<Compared> {
-    let mut all_compared = Compared::default();
-    for (db, _) in facts(server).await?.databases() {
+) -> CliResult<CompareResult> {
+    let mut all_compared = CompareResult::default();
+    for (db, _) in fetch_info(server).await?.databases() {
         server.call(&["SELECT", &db.to_string()]).await?;
-        let keys = all(server, &vec![vec![&b"RANDOMKEY"[..]]; SAMPLE]).await?;
+        let keys = pipeline(server, &vec![vec![&b"RANDOMKEY"[..]]; SAMPLE_SIZE]).await?;
         let mut keys: Vec<&[u8]> = keys.iter().filter_map(Reply::as_bytes).collect();
         keys.sort_unstable();
         keys.dedup();
-        keys.retain(|key| wanted.target(db, key).is_some());
-        let compared = compare(server, (db, &keys), wanted, cluster).await?;
+        keys.retain(|key| selection.target(db, key).is_some());
+        let compared = compare(server, (db, &keys), selection, cluster).await?;
         all_compared.equal += compared.equal;
         all_compared.differing.extend(compared.differing);
     }
@@ -58,11 +58,11 @@ pub async fn sample(
 pub async fn compare(
     server: &mut Connection,
     (db, keys): (u16, &[&[u8]]),
-    wanted: &Selection,
+    selection: &Selection,
     cluster: &mut Writer,
-) -> Outcome<Compared> {
+) -> CliResult<CompareResult> {
     let types: Vec<Vec<&[u8]>> = keys.iter().map(|key| vec![&b"TYPE"[..], *key]).collect();
-    let types = all(server, &types).await?;
+    let types = pipeline(server, &types).await?;
     let known = keys.iter().zip(&types).filter_map(|(key, kind)| {
         let kind = kind.as_str()?;
         Some((*key, READS.iter().find(|(name, ..)| *name == kind)?))
@@ -70,7 +70,7 @@ pub async fn compare(
     let known: Vec<_> = known.collect();
     let lengths: Vec<Vec<&[u8]>> =
         known.iter().map(|(key, (_, length, ..))| vec![length.as_bytes(), *key]).collect();
-    let lengths = all(server, &lengths).await?;
+    let lengths = pipeline(server, &lengths).await?;
     let reads = known.iter().zip(&lengths).map(|((key, (name, length, read, _)), found)| {
         let is_long = *name != "string" && found.as_integer() > Some(ELEMENTS_MAX);
         let mut words = vec![if is_long { length.as_bytes() } else { read[0].as_bytes() }, *key];
@@ -80,22 +80,22 @@ pub async fn compare(
         words
     });
     let reads: Vec<Vec<&[u8]>> = reads.collect();
-    let here = all(server, &reads).await?;
+    let source_values = pipeline(server, &reads).await?;
     let requests = reads.iter().filter_map(|words| {
-        let (db, key) = wanted.target(db, words[1])?;
+        let (db, key) = selection.target(db, words[1])?;
         let words = [&words[..1], &[&key], &words[2..]].concat();
-        Some(Request::about(&key, db, &words))
+        Some(Request::for_key(&key, db, &words))
     });
-    let there = cluster.deliver(requests.collect()).await?;
-    let mut compared = Compared::default();
-    for (((key, (name, .., is_ordered)), here), there) in known.iter().zip(here).zip(there) {
-        let told = |value: &Reply| told(value, *is_ordered, *name == "zset");
+    let target_values = cluster.deliver(requests.collect()).await?;
+    let mut compared = CompareResult::default();
+    for (((key, (name, .., is_ordered)), source_values), target_values) in known.iter().zip(source_values).zip(target_values) {
+        let normalized = |value: &Reply| normalize(value, *is_ordered, *name == "zset");
         // A key that expires during the comparison disappears on one side first.
         let is_gone =
             |value: &Reply| value.is_null() || value.as_slice().is_some_and(<[_]>::is_empty);
-        if is_gone(&here) || told(&here) == told(&there) {
+        if is_gone(&source_values) || normalized(&source_values) == normalized(&target_values) {
             compared.equal += 1;
-        } else if !is_gone(&there) || !has_expired(server, key).await? {
+        } else if !is_gone(&target_values) || !has_expired(server, key).await? {
             compared.differing.push((db, key.to_vec()));
         }
     }
@@ -103,14 +103,14 @@ pub async fn compare(
 }
 
 /// Whether a key is gone or expires within a second. A server with paused writes defers expiration.
-async fn has_expired(server: &mut Connection, key: &[u8]) -> Outcome<bool> {
-    let left = all(server, &[vec![&b"PTTL"[..], key]]).await?;
+async fn has_expired(server: &mut Connection, key: &[u8]) -> CliResult<bool> {
+    let left = pipeline(server, &[vec![&b"PTTL"[..], key]]).await?;
     Ok(left[0].as_integer().is_some_and(|left| left != -1 && left < 1000))
 }
 
 /// Normalizes a value, so that insignificant ordering and the formatting of scores do not count as
 /// differences.
-fn told(value: &Reply, is_ordered: bool, has_scores: bool) -> Vec<String> {
+fn normalize(value: &Reply, is_ordered: bool, has_scores: bool) -> Vec<String> {
     let Some(items) = value.as_slice() else { return vec![format!("{value:?}")] };
     let part = |item: &Reply| {
         let score = item.as_str().filter(|_| has_scores).and_then(|text| text.parse::<f64>().ok());
@@ -123,7 +123,7 @@ fn told(value: &Reply, is_ordered: bool, has_scores: bool) -> Vec<String> {
     parts
 }
 
-async fn all(server: &mut Connection, requests: &[Vec<&[u8]>]) -> Outcome<Vec<Reply>> {
+async fn pipeline(server: &mut Connection, requests: &[Vec<&[u8]>]) -> CliResult<Vec<Reply>> {
     let mut bytes = Vec::new();
     requests.iter().for_each(|words| encode_command(&mut bytes, words.iter().copied()));
     server.pipeline(&bytes, requests.len(), COMMAND_TIMEOUT).await
@@ -138,12 +138,12 @@ mod tests {
     }
 
     #[test]
-    fn only_what_means_something_makes_a_difference() {
+    fn normalize_ignores_score_format_and_set_order() {
         let [old, new] = [["a", "0.10000000000000001"], ["a", "0.1"]].map(|words| items(&words));
-        assert_eq!(told(&old, true, true), told(&new, true, true));
-        assert_ne!(told(&old, true, false), told(&new, true, false), "these values are not scores");
+        assert_eq!(normalize(&old, true, true), normalize(&new, true, true));
+        assert_ne!(normalize(&old, true, false), normalize(&new, true, false), "these values are not scores");
         let [one, other] = [["a", "b"], ["b", "a"]].map(|words| items(&words));
-        assert_eq!(told(&one, false, false), told(&other, false, false));
-        assert_ne!(told(&one, true, false), told(&other, true, false));
+        assert_eq!(normalize(&one, false, false), normalize(&other, false, false));
+        assert_ne!(normalize(&one, true, false), normalize(&other, true, false));
     }
 }

@@ -14,33 +14,33 @@ use quoris_topology::key_slot;
 use tokio::time::{Instant, timeout};
 
 use super::{
-    facts::facts,
+    info::fetch_info,
     functions::Functions,
-    layout::{Server, Slots, Watcher},
+    layout::{Server, Slots, LayoutWatcher},
     source::{COMMAND_TIMEOUT, Inbox, Position, Snapshot, Source},
-    switch::Switched,
+    cutover::CutoverResult,
     values::{Reader, call, retryable},
 };
 use crate::{
-    failure::{Failure, Outcome},
+    failure::{Failure, CliResult},
     progress::Progress,
     restore,
-    selection::{Named, Selection},
-    table::{bytes, counted, grouped},
-    view::{SLOT_COUNT, slot_ranges, to_ranges},
-    wire::{Connection, Read as _},
+    selection::{DbKey, Selection},
+    table::{format_bytes, pluralize, format_count},
+    view::{SLOT_COUNT, format_slots, to_ranges},
+    connection::{Connection, ReplyExt as _},
     writer::Writer,
 };
 
 /// The number of keys copied per step.
-const BATCH: usize = 512;
+const BATCH_KEYS: usize = 512;
 /// A final catch-up is attempted only when at most this many changed keys remain.
-const REST: usize = 2000;
+const BACKLOG_KEYS_MAX: usize = 2000;
 /// The backlog and lag limits double after each such interval, so that a busy source is eventually
 /// cut over too.
-const HASTE: Duration = Duration::from_secs(5);
+const RELAX_INTERVAL: Duration = Duration::from_secs(5);
 /// A cutover is attempted only when the replication lag is at most this large.
-const LAG_BYTES: u64 = 1 << 20;
+const LAG_BYTES_MAX: u64 = 1 << 20;
 /// How long the loop sleeps when it has nothing to do.
 const IDLE: Duration = Duration::from_millis(100);
 /// How often both topologies are polled, and a failed attempt to finish is repeated.
@@ -54,13 +54,13 @@ pub const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// When copying stops.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum End {
+pub enum StopCondition {
     /// At Ctrl-C.
     Interrupt,
     /// When the target has caught up.
-    WhenCopied,
+    CaughtUp,
     /// After a cutover, which is performed as soon as possible.
-    ChangeOver,
+    Cutover,
 }
 
 /// Shared between the copier and the handler of Ctrl-C.
@@ -69,7 +69,7 @@ pub struct Control {
     /// Ctrl-C was pressed.
     pub is_interrupted: Cell<bool>,
     /// The copier must not be cancelled: it has paused or closed the source.
-    pub is_switching: Cell<bool>,
+    pub is_cutting_over: Cell<bool>,
 }
 
 /// An obstacle that has not changed since some time.
@@ -78,7 +78,7 @@ struct Stall(Option<(String, Instant)>);
 
 impl Stall {
     /// Fails once the same obstacle has been reported for `limit`.
-    fn check(&mut self, obstacle: Option<&str>, limit: Duration) -> Outcome {
+    fn check(&mut self, obstacle: Option<&str>, limit: Duration) -> CliResult {
         match (obstacle, &self.0) {
             (Some(now), Some((before, since))) if now == before => {
                 if since.elapsed() >= limit {
@@ -93,8 +93,8 @@ impl Stall {
 
 /// Copies the keys and functions of one side to the other.
 pub struct Copier<'a> {
-    pub(super) source: Watcher,
-    pub(super) target: Watcher,
+    pub(super) source: LayoutWatcher,
+    pub(super) target: LayoutWatcher,
     pub(super) writer: Writer,
     pub(super) selection: &'a Selection,
     pub(super) progress: Progress,
@@ -107,9 +107,9 @@ pub struct Copier<'a> {
     pub(super) dump_version: u16,
     pub(super) has_warned_of_producers: bool,
     /// Streams of sources that are followed by tracking, which reports no changes of consumer groups.
-    pub(super) streams: BTreeSet<Named>,
+    pub(super) streams: BTreeSet<DbKey>,
     /// The source's names of the keys that were written. `None` if the target has no other keys.
-    written: Option<BTreeSet<Named>>,
+    written: Option<BTreeSet<DbKey>>,
     pub(super) functions: Functions,
     /// The histories of the target's masters that have received writes.
     target_histories: BTreeSet<String>,
@@ -127,14 +127,14 @@ pub struct Copier<'a> {
 impl<'a> Copier<'a> {
     /// Starts to follow the source. `is_mirror`: the target is empty, so every key in it will be a copy.
     pub async fn new(
-        (source, target): (Watcher, Watcher),
+        (source, target): (LayoutWatcher, LayoutWatcher),
         writer: Writer,
         selection: &'a Selection,
         is_mirror: bool,
         progress: Progress,
-    ) -> Outcome<Copier<'a>> {
+    ) -> CliResult<Copier<'a>> {
         let evicted =
-            |it: &Server| (it.facts.text("run_id").into(), it.facts.number("evicted_keys"));
+            |it: &Server| (it.info.text("run_id").into(), it.info.number("evicted_keys"));
         let mut copier = Copier {
             functions: Functions::new(&target).await?,
             evictions: target.layout.servers.iter().map(evicted).collect(),
@@ -162,7 +162,7 @@ impl<'a> Copier<'a> {
     }
 
     /// Copies until `end`. Returns `Ok` only after [`Copier::catch_up`] has succeeded.
-    pub async fn run(&mut self, end: End, control: &Control) -> Outcome<Option<Switched>> {
+    pub async fn run(&mut self, end: StopCondition, control: &Control) -> CliResult<Option<CutoverResult>> {
         let (mut polled, mut attempted) = (Instant::now(), None::<Instant>);
         let (mut loaded, mut stall) = (Instant::now(), Stall::default());
         let mut ownership = BTreeMap::new();
@@ -173,19 +173,19 @@ impl<'a> Copier<'a> {
                 polled = Instant::now();
             }
             let has_worked = self.step(false).await?;
-            let has_all = self.has_all();
+            let has_all = self.is_full_copy_done();
             self.show_progress(has_all);
             if !has_all {
                 loaded = Instant::now();
             }
             if control.is_interrupted.get() {
                 let caught_up = match end {
-                    End::Interrupt if has_all => self.catch_up(CATCH_UP_TIMEOUT).await?,
+                    StopCondition::Interrupt if has_all => self.catch_up(CATCH_UP_TIMEOUT).await?,
                     _ => Err("interrupted".to_owned()),
                 };
                 return caught_up.map(|()| None).map_err(Failure::unfinished);
             }
-            let haste = (loaded.elapsed().as_millis() / HASTE.as_millis()).min(16);
+            let doublings = (loaded.elapsed().as_millis() / RELAX_INTERVAL.as_millis()).min(16);
             let is_due = has_all && attempted.is_none_or(|at| at.elapsed() >= POLL_INTERVAL);
             // An attempt that is bound to fail would pause clients for nothing.
             let obstacle =
@@ -193,27 +193,27 @@ impl<'a> Copier<'a> {
             let is_served = self.source.layout.is_served() && self.target.layout.is_served();
             let attempt = match end {
                 _ if !is_served => None,
-                End::Interrupt => self.last_error.clone().map(Err),
+                StopCondition::Interrupt => self.last_error.clone().map(Err),
                 _ if obstacle.is_some() => obstacle.map(|text| Err(text.to_owned())),
-                End::WhenCopied if is_due && self.left() <= REST << haste => {
+                StopCondition::CaughtUp if is_due && self.backlog() <= BACKLOG_KEYS_MAX << doublings => {
                     attempted = Some(Instant::now());
                     Some(self.catch_up(CATCH_UP_TIMEOUT).await?.map(|()| None))
                 }
-                End::ChangeOver
+                StopCondition::Cutover
                     if is_due
-                        && self.left() <= REST << haste
-                        && self.lag() <= LAG_BYTES << haste =>
+                        && self.backlog() <= BACKLOG_KEYS_MAX << doublings
+                        && self.lag() <= LAG_BYTES_MAX << doublings =>
                 {
-                    control.is_switching.set(true);
-                    let switched = self.switch().await;
-                    control.is_switching.set(false);
+                    control.is_cutting_over.set(true);
+                    let cutover = self.cut_over().await;
+                    control.is_cutting_over.set(false);
                     attempted = Some(Instant::now());
-                    Some(switched?.map(Some))
+                    Some(cutover?.map(Some))
                 }
                 _ => None,
             };
             match attempt {
-                Some(Ok(switched)) => return Ok(switched),
+                Some(Ok(cutover)) => return Ok(cutover),
                 Some(Err(obstacle)) => {
                     // Resharding that makes progress is not a stall.
                     let now = self.source.layout.ownership();
@@ -222,17 +222,17 @@ impl<'a> Copier<'a> {
                     }
                     stall.check(Some(&obstacle), STALL_TIMEOUT)?;
                 }
-                None if end == End::Interrupt => stall = Stall::default(),
+                None if end == StopCondition::Interrupt => stall = Stall::default(),
                 None => {}
             }
             if !has_worked {
-                let _ = timeout(IDLE, self.inbox.news.notified()).await;
+                let _ = timeout(IDLE, self.inbox.wakeup.notified()).await;
             }
         }
     }
 
     /// Returns the number of keys known to be outdated at the target.
-    pub fn left(&self) -> usize {
+    pub fn backlog(&self) -> usize {
         self.inbox.changes.borrow().len()
     }
 
@@ -247,17 +247,17 @@ impl<'a> Copier<'a> {
         }
         let mut parts = Vec::new();
         if !slots.is_empty() {
-            parts.push(format!("keys of slots {}", slot_ranges(&to_ranges(slots))));
+            parts.push(format!("keys of slots {}", format_slots(&to_ranges(slots))));
         }
         if let Some((db, key)) = changes.any() {
-            let count = counted(changes.len() as u64, "changed key");
+            let count = pluralize(changes.len() as u64, "changed key");
             parts.push(format!("{count}, such as {} (database {db})", key.escape_ascii()));
         }
         if parts.is_empty() { "the latest writes".to_owned() } else { parts.join(" and ") }
     }
 
     /// Whether every slot has been copied once since it was last invalidated.
-    pub(super) fn has_all(&self) -> bool {
+    pub(super) fn is_full_copy_done(&self) -> bool {
         let mut sources = self.readers.values().map(|reader| &reader.source);
         !self.is_loading()
             && sources.all(|source| source.is_followed())
@@ -272,7 +272,7 @@ impl<'a> Copier<'a> {
     fn lag(&self) -> u64 {
         let lags = self.source.layout.masters().filter_map(|master| {
             match &*self.readers.get(&*master.history())?.source.position.borrow() {
-                Position::Stream { offset, .. } => master.facts.stream().1.checked_sub(*offset),
+                Position::Stream { offset, .. } => master.info.stream().1.checked_sub(*offset),
                 _ => None,
             }
         });
@@ -280,7 +280,7 @@ impl<'a> Copier<'a> {
     }
 
     /// Acts on the source's layout, which the caller has refreshed, and polls the target.
-    pub(super) async fn adopt_layouts(&mut self) -> Outcome {
+    pub(super) async fn adopt_layouts(&mut self) -> CliResult {
         self.follow_owners(false);
         self.target.poll().await?;
         self.check_target()?;
@@ -308,7 +308,7 @@ impl<'a> Copier<'a> {
             let reader = self.readers.entry(Rc::clone(history)).or_insert_with(|| {
                 // A later file could overwrite newer values. Loading one does not record its keys, and
                 // Quoris writes it in the format of Redis 7.0, which cannot hold everything.
-                let loads_file = is_first && self.written.is_none() && !server.facts.is_quoris();
+                let loads_file = is_first && self.written.is_none() && !server.info.is_quoris();
                 let snapshot = if loads_file { Snapshot::Wanted } else { Snapshot::Unused };
                 let (endpoint, login) = (server.endpoint.clone(), &self.source.login);
                 Reader::new(Source::new(endpoint, login, snapshot, &self.inbox))
@@ -328,27 +328,27 @@ impl<'a> Copier<'a> {
 
     /// Reacts to the two ways in which a target loses acknowledged writes: eviction, and the failover or
     /// restart of a Redis.
-    fn check_target(&mut self) -> Outcome {
+    fn check_target(&mut self) -> CliResult {
         let layout = &self.target.layout;
         for master in layout.masters() {
-            let before = self.evictions.get(master.facts.text("run_id")).copied().unwrap_or(0);
-            if let evicted @ 1.. = master.facts.number("evicted_keys").saturating_sub(before) {
+            let before = self.evictions.get(master.info.text("run_id")).copied().unwrap_or(0);
+            if let evicted @ 1.. = master.info.number("evicted_keys").saturating_sub(before) {
                 return Err(Failure::unfinished(format!(
                     "{} has evicted {}; raise its maxmemory",
                     master.endpoint,
-                    counted(evicted, "key")
+                    pluralize(evicted, "key")
                 )));
             }
         }
         if layout.is_served() {
             let histories: BTreeSet<String> = layout.masters().map(Server::history).collect();
-            let is_quoris = layout.masters().all(|master| master.facts.is_quoris());
+            let is_quoris = layout.masters().all(|master| master.info.is_quoris());
             if !is_quoris && !self.target_histories.is_subset(&histories) {
-                self.readers.values().for_each(|reader| reader.source.lose_track());
+                self.readers.values().for_each(|reader| reader.source.invalidate());
             }
             self.target_histories = histories;
             self.dump_version =
-                layout.masters().map(|it| it.facts.dump_version()).min().unwrap_or(0);
+                layout.masters().map(|it| it.info.dump_version()).min().unwrap_or(0);
         }
         Ok(())
     }
@@ -357,10 +357,10 @@ impl<'a> Copier<'a> {
         if !has_all {
             let received = self.readers.values().map(|reader| reader.source.received.get()).sum();
             if self.progress.is_live() && received > 0 {
-                self.progress.step(format!("receiving the RDB file: {}", bytes(received)));
+                self.progress.step(format!("receiving the RDB file: {}", format_bytes(received)));
             }
         } else if self.progress.is_live() {
-            let (copied, left) = (grouped(self.changes), grouped(self.left() as u64));
+            let (copied, left) = (format_count(self.changes), format_count(self.backlog() as u64));
             self.progress.step(format!("replicating: {copied} changes copied, {left} pending"));
         } else {
             self.progress.step("replicating");
@@ -369,7 +369,7 @@ impl<'a> Copier<'a> {
 
     /// Does some of the pending work, and returns whether there was any that could be done. `is_last`:
     /// large values that have just been copied do not wait.
-    pub(super) async fn step(&mut self, is_last: bool) -> Outcome<bool> {
+    pub(super) async fn step(&mut self, is_last: bool) -> CliResult<bool> {
         if let Some(failure) = self.inbox.failure.take() {
             return Err(failure);
         }
@@ -381,13 +381,13 @@ impl<'a> Copier<'a> {
         }
         let resynced = self.resync().await;
         self.last_error = retryable(resynced)?.err();
-        let keys = self.inbox.changes.borrow_mut().take(BATCH, is_last);
+        let keys = self.inbox.changes.borrow_mut().take(BATCH_KEYS, is_last);
         let copied = self.copy(keys).await?;
         self.changes += copied as u64;
         Ok(copied > 0)
     }
 
-    async fn load_files(&mut self) -> Outcome<bool> {
+    async fn load_files(&mut self) -> CliResult<bool> {
         for Reader { source, .. } in self.readers.values() {
             let (path, len) = match &*source.snapshot.borrow() {
                 Snapshot::Ready(path, len) => (Rc::clone(path), *len),
@@ -409,7 +409,7 @@ impl<'a> Copier<'a> {
     }
 
     /// Handles the changes whose keys are not known. Work that fails stays pending.
-    async fn resync(&mut self) -> Outcome {
+    async fn resync(&mut self) -> CliResult {
         if !self.source.layout.is_served() || !self.target.layout.is_served() {
             return Ok(());
         }
@@ -444,7 +444,7 @@ impl<'a> Copier<'a> {
     }
 
     /// Copies all keys that a source has in some slots.
-    async fn scan(&mut self, source: &Source, slots: &Slots) -> Outcome {
+    async fn scan(&mut self, source: &Source, slots: &Slots) -> CliResult {
         let mut scan = Scan::begin(source.connect().await?).await?;
         let (name, mut seen) = (source.endpoint(), 0);
         while let Some(mut keys) = scan.next().await? {
@@ -459,15 +459,15 @@ impl<'a> Copier<'a> {
 
     /// Finds copies at the target whose originals, in some slots of the source, are gone. Returns false if
     /// the target has resharded meanwhile, so that a key may have been missed.
-    async fn sweep(&mut self, slots: &Slots) -> Outcome<bool> {
-        let is_affected = |(_, key): &Named| slots.contains(&key_slot(key).get());
+    async fn sweep(&mut self, slots: &Slots) -> CliResult<bool> {
+        let is_affected = |(_, key): &DbKey| slots.contains(&key_slot(key).get());
         if slots.is_empty() {
             return Ok(true);
         }
         if let Some(written) = &self.written {
-            let keys: Vec<Named> = written.iter().filter(|it| is_affected(it)).cloned().collect();
-            for keys in keys.chunks(BATCH) {
-                self.note_missing(keys).await?;
+            let keys: Vec<DbKey> = written.iter().filter(|it| is_affected(it)).cloned().collect();
+            for keys in keys.chunks(BATCH_KEYS) {
+                self.mark_missing(keys).await?;
             }
             return Ok(true);
         }
@@ -475,10 +475,10 @@ impl<'a> Copier<'a> {
         let masters: Vec<_> = self.target.layout.masters().map(|it| it.endpoint.clone()).collect();
         for master in masters {
             let server = Connection::open_as(&master, &self.target.login).await?;
-            let mut scan = Scan::begin(server.with_patience(COMMAND_TIMEOUT)).await?;
+            let mut scan = Scan::begin(server.with_timeout(COMMAND_TIMEOUT)).await?;
             while let Some(keys) = scan.next().await? {
                 let origins = keys.iter().flat_map(|(db, key)| self.selection.origins(*db, key));
-                self.note_missing(&origins.filter(is_affected).collect::<Vec<_>>()).await?;
+                self.mark_missing(&origins.filter(is_affected).collect::<Vec<_>>()).await?;
             }
         }
         self.target.poll().await?;
@@ -486,7 +486,7 @@ impl<'a> Copier<'a> {
     }
 
     /// Records that the value of a source's key is being copied.
-    pub(super) fn record(&mut self, key: &Named, bytes: usize, is_stream: bool) {
+    pub(super) fn record(&mut self, key: &DbKey, bytes: usize, is_stream: bool) {
         self.inbox.changes.borrow_mut().copied(key, bytes);
         if let Some(written) = &mut self.written {
             written.insert(key.clone());
@@ -499,7 +499,7 @@ impl<'a> Copier<'a> {
     }
 
     /// Records that a source's key is gone.
-    pub(super) fn forget(&mut self, key: &Named) {
+    pub(super) fn forget(&mut self, key: &DbKey) {
         self.streams.remove(key);
         if let Some(written) = &mut self.written {
             written.remove(key);
@@ -518,17 +518,17 @@ struct Scan {
 }
 
 impl Scan {
-    async fn begin(mut server: Connection) -> Outcome<Scan> {
-        let facts = facts(&mut server).await?;
+    async fn begin(mut server: Connection) -> CliResult<Scan> {
+        let info = fetch_info(&mut server).await?;
         // A server that is loading reports fewer databases than it has.
-        if facts.number("loading") != 0 {
+        if info.number("loading") != 0 {
             return Err(Failure::unreachable(format!("{} is loading its data", server.endpoint())));
         }
-        let databases = facts.databases().into_iter().map(|(db, _)| db).collect();
-        Ok(Scan { server, databases, cursor: "0".to_owned(), total: facts.key_count() })
+        let databases = info.databases().into_iter().map(|(db, _)| db).collect();
+        Ok(Scan { server, databases, cursor: "0".to_owned(), total: info.key_count() })
     }
 
-    async fn next(&mut self) -> Outcome<Option<Vec<Named>>> {
+    async fn next(&mut self) -> CliResult<Option<Vec<DbKey>>> {
         let Some(&db) = self.databases.last() else { return Ok(None) };
         if self.cursor == "0" {
             call(&mut self.server, &["SELECT", &db.to_string()]).await?;

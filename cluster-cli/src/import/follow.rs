@@ -18,115 +18,115 @@ use tokio::{
 
 use super::{
     changes::CommandTable,
-    facts::facts,
+    info::fetch_info,
     source::{COMMAND_TIMEOUT, Position, Snapshot, Source},
     values::{call, is_redirect},
 };
 use crate::{
     endpoint::Endpoint,
-    failure::{Code, Failure, Outcome},
-    survey::fields,
+    failure::{Code, Failure, CliResult},
+    diagnostics::parse_info,
     tls::Stream,
-    wire::{Connection, Read as _, is_transient},
+    connection::{Connection, ReplyExt as _, is_transient},
 };
 
 /// The interval between `REPLCONF ACK`s.
-const PERIOD: Duration = Duration::from_secs(1);
+const ACK_INTERVAL: Duration = Duration::from_secs(1);
 /// The interval between tracking rounds, and between acknowledgments until the stream starts.
-const PING: Duration = Duration::from_millis(50);
+const FAST_POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// The read timeout. A live master pings its replicas every ten seconds by default.
-const SILENCE_MAX: Duration = Duration::from_mins(1);
+const IDLE_TIMEOUT: Duration = Duration::from_mins(1);
 /// How long to keep reconnecting to an unreachable server.
-const ABSENCE_MAX: Duration = Duration::from_mins(1);
+const RECONNECT_TIMEOUT: Duration = Duration::from_mins(1);
 /// The buffer space reserved for each read.
 const READ_BYTES: usize = 256 << 10;
 /// The length of the EOF marker that ends a diskless RDB transfer.
-const MARK_BYTES: usize = 40;
+const EOF_MARK_BYTES: usize = 40;
 
 /// Follows a source until that fails for good, and then reports the failure to the copier.
 pub async fn follow(source: Rc<Source>) {
-    let (mut heard, mut is_client, mut db) = (Instant::now(), false, 0);
+    let (mut last_activity, mut uses_tracking, mut db) = (Instant::now(), false, 0);
     let mut backoff = crate::retry::backoff();
     let failure = loop {
         let before = source.position.borrow().clone();
         let Err(failure) =
-            if is_client { watch(&source).await } else { replicate(&source, &mut db).await };
+            if uses_tracking { track(&source).await } else { replicate(&source, &mut db).await };
         if *source.position.borrow() != before {
-            heard = Instant::now();
+            last_activity = Instant::now();
             backoff.reset();
         }
         match failure.code {
-            Code::Refused if !is_client && !source.is_followed() => is_client = true,
-            Code::Unreachable if heard.elapsed() < ABSENCE_MAX => sleep(backoff.next_delay()).await,
+            Code::Refused if !uses_tracking && !source.is_followed() => uses_tracking = true,
+            Code::Unreachable if last_activity.elapsed() < RECONNECT_TIMEOUT => sleep(backoff.next_delay()).await,
             _ => break failure,
         }
     };
     source.inbox.failure.replace(Some(failure));
-    source.inbox.news.notify_one();
+    source.inbox.wakeup.notify_one();
 }
 
 /// Follows the source as a replica until the connection fails. `db` is the database selected in the
 /// stream.
-async fn replicate(source: &Source, db: &mut u16) -> Outcome<Infallible> {
-    let mut asker = source.connect().await?;
-    let table = CommandTable::read(&call(&mut asker, &["COMMAND"]).await?);
+async fn replicate(source: &Source, db: &mut u16) -> CliResult<Infallible> {
+    let mut control = source.connect().await?;
+    let table = CommandTable::read(&call(&mut control, &["COMMAND"]).await?);
     let mut server = source.connect().await?;
     call(&mut server, &["REPLCONF", "capa", "eof", "capa", "psync2"]).await?;
     // Valkey sends hash fields with a TTL only to replicas of release 9 or later. Redis returns an error.
-    server.ask(&["REPLCONF", "version", "9.0.0"]).await?;
-    let mut line = Line::of(source, server, asker);
+    server.call_raw(&["REPLCONF", "version", "9.0.0"]).await?;
+    let mut connection = PushConnection::new(source, server, control);
     let known = match source.position.borrow().clone() {
         Position::Stream { id, offset } => Some((id, offset)),
         _ => None,
     };
     let next = known.as_ref().map(|(id, offset)| (id.as_str(), (offset + 1).to_string()));
     let (id, next) = next.unwrap_or(("?", "-1".into()));
-    line.say(&["PSYNC", id, &next]).await?;
-    let answer = line.text().await?;
+    connection.send(&["PSYNC", id, &next]).await?;
+    let answer = connection.read_line().await?;
     let words: Vec<&str> = answer.split(' ').collect();
     let (id, begin) = match (&words[..], known.as_ref()) {
         (["+FULLRESYNC", id, offset, ..], _) => {
-            let offset = offset.parse().map_err(|_| line.broken("invalid offset in FULLRESYNC"))?;
-            line.receive_snapshot().await?;
+            let offset = offset.parse().map_err(|_| connection.broken("invalid offset in FULLRESYNC"))?;
+            connection.receive_snapshot().await?;
             *db = 0;
             (*id, offset)
         }
         (["+CONTINUE", id, ..], Some((_, offset))) => (*id, *offset),
         (["+CONTINUE"], Some((id, offset))) => (id.as_str(), *offset),
-        _ => return Err(line.refusal(answer.trim_start_matches('-'))),
+        _ => return Err(connection.rejection(answer.trim_start_matches('-'))),
     };
-    let (mut offset, mut told) = (begin, None::<Instant>);
+    let (mut offset, mut last_ack) = (begin, None::<Instant>);
     loop {
-        let noted = note_writes(&mut line, (&mut offset, db), &table).await;
+        let noted = record_writes(&mut connection, (&mut offset, db), &table).await;
         source.position.replace(Position::Stream { id: id.to_owned(), offset });
-        source.inbox.news.notify_one();
+        source.inbox.wakeup.notify_one();
         // The master starts streaming after the first ACK that follows the RDB file, and may miss
         // an early one.
-        let period = if offset == begin { PING } else { PERIOD };
-        if noted? || told.is_none_or(|told| told.elapsed() >= period) {
-            line.say(&["REPLCONF", "ACK", &offset.to_string()]).await?;
-            told = Some(Instant::now());
+        let period = if offset == begin { FAST_POLL_INTERVAL } else { ACK_INTERVAL };
+        if noted? || last_ack.is_none_or(|last_ack| last_ack.elapsed() >= period) {
+            connection.send(&["REPLCONF", "ACK", &offset.to_string()]).await?;
+            last_ack = Some(Instant::now());
         }
-        line.read_within(period).await?;
+        connection.read_within(period).await?;
     }
 }
 
 /// Notes the writes that have arrived, and advances `offset` past them. Returns whether the server has
 /// asked for an acknowledgement.
-async fn note_writes(
-    line: &mut Line<'_>,
+async fn record_writes(
+    connection: &mut PushConnection<'_>,
     (offset, db): (&mut u64, &mut u16),
     table: &CommandTable,
-) -> Outcome<bool> {
-    let (source, mut wants_ack) = (line.source, false);
+) -> CliResult<bool> {
+    let (source, mut wants_ack) = (connection.source, false);
     let changes = &source.inbox.changes;
-    while let Some((write, length)) = line.next()? {
+    while let Some((write, length)) = connection.next_message()? {
         let words: Vec<&[u8]> = write.items().iter().filter_map(Reply::as_bytes).collect();
         if words.first().is_some_and(|name| name.eq_ignore_ascii_case(b"replconf")) {
             wants_ack = true;
-        } else if !changes.borrow_mut().hear(&words, db, &source.slots.borrow(), table) {
-            let keys = ask_for_keys(&mut line.asker, &words).await?;
-            keys.iter().for_each(|key| changes.borrow_mut().note(*db, key));
+        } else if !changes.borrow_mut().record_write(&words, db, &source.slots.borrow(), table) {
+            let keys = get_keys(&mut connection.control, &words).await?;
+            keys.iter().for_each(|key| changes.borrow_mut().mark_dirty(*db, key));
         }
         *offset += length as u64;
     }
@@ -134,17 +134,17 @@ async fn note_writes(
 }
 
 /// A write without keys, such as that of a module, has effects that copying values cannot reproduce.
-async fn ask_for_keys(asker: &mut Connection, write: &[&[u8]]) -> Outcome<Vec<Vec<u8>>> {
+async fn get_keys(control: &mut Connection, write: &[&[u8]]) -> CliResult<Vec<Vec<u8>>> {
     let mut request = Vec::new();
     let words: Vec<&[u8]> = [&b"COMMAND"[..], b"GETKEYS"].iter().chain(write).copied().collect();
     encode_command(&mut request, words.into_iter());
-    let reply = asker.pipeline(&request, 1, COMMAND_TIMEOUT).await?.remove(0);
+    let reply = control.pipeline(&request, 1, COMMAND_TIMEOUT).await?.remove(0);
     if reply.items().is_empty() {
         let error = reply.as_error().unwrap_or("it has no keys");
-        let (server, name) = (asker.endpoint(), write[0].escape_ascii());
+        let (server, name) = (control.endpoint(), write[0].escape_ascii());
         let text = format!("{server} has executed {name}, which cannot be copied: {error}");
-        let may_pass = is_transient(error) || is_redirect(error);
-        return Err(if may_pass { Failure::unreachable(text) } else { Failure::unfinished(text) });
+        let is_retryable = is_transient(error) || is_redirect(error);
+        return Err(if is_retryable { Failure::unreachable(text) } else { Failure::unfinished(text) });
     }
     Ok(reply.items().iter().filter_map(Reply::as_bytes).map(<[u8]>::to_vec).collect())
 }
@@ -153,42 +153,42 @@ async fn ask_for_keys(asker: &mut Connection, write: &[&[u8]]) -> Outcome<Vec<Ve
 ///
 /// An invalidation does not name its database, and `SWAPDB` causes none. Each round therefore checks for
 /// new databases and for calls of `SWAPDB`, and then waits for the reply to a `PING`.
-async fn watch(source: &Source) -> Outcome<Infallible> {
-    let asker = source.connect().await?;
+async fn track(source: &Source) -> CliResult<Infallible> {
+    let control = source.connect().await?;
     let mut server = source.connect().await?;
     call(&mut server, &["HELLO", "3"]).await?;
-    let mut line = Line::of(source, server, asker);
-    line.say(&["CLIENT", "TRACKING", "ON", "BCAST"]).await?;
-    let answer = line.text().await?;
+    let mut connection = PushConnection::new(source, server, control);
+    connection.send(&["CLIENT", "TRACKING", "ON", "BCAST"]).await?;
+    let answer = connection.read_line().await?;
     if answer != "+OK" {
-        return Err(line.refusal(answer.trim_start_matches('-')));
+        return Err(connection.rejection(answer.trim_start_matches('-')));
     }
     let (mut databases, mut swaps) = (BTreeSet::new(), None);
     loop {
         let known = databases.len();
-        databases.extend(facts(&mut line.asker).await?.databases().into_iter().map(|(db, _)| db));
-        let calls = fields(&call(&mut line.asker, &["INFO", "commandstats"]).await?);
+        databases.extend(fetch_info(&mut connection.control).await?.databases().into_iter().map(|(db, _)| db));
+        let calls = parse_info(&call(&mut connection.control, &["INFO", "commandstats"]).await?);
         let calls = calls.get("cmdstat_swapdb").cloned();
         if swaps.replace(calls.clone()) != Some(calls) || databases.len() > known {
-            source.lose_track();
+            source.invalidate();
         }
-        line.say(&["PING"]).await?;
+        connection.send(&["PING"]).await?;
         loop {
-            match line.next()? {
-                None => line.read_within(PERIOD).await?,
+            match connection.next_message()? {
+                None => connection.read_within(ACK_INTERVAL).await?,
                 Some((Reply::Push(parts), _)) => {
                     let mut changes = source.inbox.changes.borrow_mut();
                     match &parts[..] {
                         [_, Reply::Null] => changes.unswept.extend(&*source.slots.borrow()),
                         [_, keys] => {
                             for key in keys.items().iter().filter_map(Reply::as_bytes) {
-                                databases.iter().for_each(|db| changes.note(*db, key));
+                                databases.iter().for_each(|db| changes.mark_dirty(*db, key));
                             }
                         }
                         _ => {}
                     }
                 }
-                Some((Reply::Error(text), _)) => return Err(line.refusal(&text)),
+                Some((Reply::Error(text), _)) => return Err(connection.rejection(&text)),
                 Some(_) => break,
             }
         }
@@ -197,60 +197,60 @@ async fn watch(source: &Source) -> Outcome<Infallible> {
             _ => 0,
         };
         source.position.replace(Position::Tracking { rounds });
-        source.inbox.news.notify_one();
-        sleep(PING).await;
+        source.inbox.wakeup.notify_one();
+        sleep(FAST_POLL_INTERVAL).await;
     }
 }
 
 /// A connection on which the server pushes data: a replication stream or invalidation messages.
-struct Line<'a> {
+struct PushConnection<'a> {
     source: &'a Source,
     endpoint: Endpoint,
     /// A second connection to the same server, for commands.
-    asker: Connection,
+    control: Connection,
     stream: Box<dyn Stream>,
     scanner: ReplyScanner,
     /// The receive buffer. Bytes before `start` are consumed.
     bytes: Vec<u8>,
     start: usize,
-    heard: Instant,
+    last_activity: Instant,
 }
 
-impl Line<'_> {
-    fn of(source: &Source, server: Connection, asker: Connection) -> Line<'_> {
-        Line {
+impl PushConnection<'_> {
+    fn new(source: &Source, server: Connection, control: Connection) -> PushConnection<'_> {
+        PushConnection {
             source,
             endpoint: server.endpoint(),
-            asker,
+            control,
             stream: server.into_stream(),
             scanner: ReplyScanner::default(),
             bytes: Vec::new(),
             start: 0,
-            heard: Instant::now(),
+            last_activity: Instant::now(),
         }
     }
 
-    fn broken(&self, why: impl Display) -> Failure {
-        Failure::unreachable(format!("lost the stream from {}: {why}", self.endpoint))
+    fn broken(&self, reason: impl Display) -> Failure {
+        Failure::unreachable(format!("lost the stream from {}: {reason}", self.endpoint))
     }
 
-    fn refusal(&self, error: &str) -> Failure {
+    fn rejection(&self, error: &str) -> Failure {
         let text = format!("cannot replicate from {}: {error}", self.endpoint);
-        let may_pass =
+        let is_retryable =
             is_transient(error) || is_redirect(error) || error.starts_with("NOMASTERLINK");
-        if may_pass { Failure::unreachable(text) } else { Failure::refused(text) }
+        if is_retryable { Failure::unreachable(text) } else { Failure::refused(text) }
     }
 
-    async fn say(&mut self, words: &[&str]) -> Outcome {
+    async fn send(&mut self, words: &[&str]) -> CliResult {
         let mut request = Vec::new();
         encode_command(&mut request, words.iter().map(|word| word.as_bytes()));
-        let said = self.stream.write_all(&request).await;
-        said.map_err(|error| self.broken(error))
+        let result = self.stream.write_all(&request).await;
+        result.map_err(|error| self.broken(error))
     }
 
     /// Reads more data, waiting at most `time`. Fails if the stream is closed, idle for too long or
     /// from a former leader.
-    async fn read_within(&mut self, time: Duration) -> Outcome {
+    async fn read_within(&mut self, time: Duration) -> CliResult {
         if self.endpoint != self.source.endpoint() {
             return Err(self.broken("its shard has a new leader"));
         }
@@ -259,9 +259,9 @@ impl Line<'_> {
         self.bytes.reserve(READ_BYTES);
         match timeout(time, self.stream.read_buf(&mut self.bytes)).await {
             Ok(Ok(0)) => return Err(self.broken("the server closed the connection; see its log")),
-            Ok(Ok(_)) => self.heard = Instant::now(),
+            Ok(Ok(_)) => self.last_activity = Instant::now(),
             Ok(Err(error)) => return Err(self.broken(error)),
-            Err(_) if self.heard.elapsed() >= SILENCE_MAX => {
+            Err(_) if self.last_activity.elapsed() >= IDLE_TIMEOUT => {
                 return Err(self.broken("read timed out"));
             }
             Err(_) => {}
@@ -270,18 +270,18 @@ impl Line<'_> {
     }
 
     /// Parses the next buffered message and returns it with its length in bytes.
-    fn next(&mut self) -> Outcome<Option<(Reply, usize)>> {
+    fn next_message(&mut self) -> CliResult<Option<(Reply, usize)>> {
         let rest = &self.bytes[self.start..];
         let scanned = self.scanner.scan(rest).map_err(|error| self.broken(error))?;
         let Some(length) = scanned else { return Ok(None) };
-        let said = Reply::parse(&rest[..length]).map_err(|error| self.broken(error))?;
+        let result = Reply::parse(&rest[..length]).map_err(|error| self.broken(error))?;
         self.start += length;
-        Ok(Some((said.expect("it was scanned").0, length)))
+        Ok(Some((result.expect("it was scanned").0, length)))
     }
 
     /// Reads the next non-empty line. A master sends empty lines as keepalives while it writes the
     /// RDB file.
-    async fn text(&mut self) -> Outcome<String> {
+    async fn read_line(&mut self) -> CliResult<String> {
         loop {
             let rest = &self.bytes[self.start..];
             if let Some(end) = rest.iter().position(|byte| *byte == b'\n') {
@@ -292,20 +292,20 @@ impl Line<'_> {
                 }
                 continue;
             }
-            self.read_within(PERIOD).await?;
+            self.read_within(ACK_INTERVAL).await?;
         }
     }
 
     /// Receives the RDB file of a full sync. Unless the copier wants it, it is discarded and the source's
     /// slots are invalidated.
-    async fn receive_snapshot(&mut self) -> Outcome {
+    async fn receive_snapshot(&mut self) -> CliResult {
         let source = self.source;
         if !matches!(*source.snapshot.borrow(), Snapshot::Wanted) {
             self.receive_file(&mut std::io::sink()).await?;
-            source.lose_track();
+            source.invalidate();
             return Ok(());
         }
-        let mut file = NamedTempFile::new().map_err(unwritten)?;
+        let mut file = NamedTempFile::new().map_err(temp_file_error)?;
         self.receive_file(&mut file).await?;
         // The copier may have turned to scanning meanwhile, but has not read a value yet.
         if matches!(*source.snapshot.borrow(), Snapshot::Wanted) {
@@ -316,12 +316,12 @@ impl Line<'_> {
         Ok(())
     }
 
-    async fn receive_file(&mut self, file: &mut impl Write) -> Outcome {
+    async fn receive_file(&mut self, file: &mut impl Write) -> CliResult {
         let source = self.source;
-        let header = self.text().await?;
+        let header = self.read_line().await?;
         let what = header.strip_prefix('$').ok_or_else(|| self.broken(format!("\"{header}\"")))?;
         let mark = what.strip_prefix("EOF:").map(str::as_bytes);
-        if mark.is_some_and(|mark| mark.len() != MARK_BYTES) {
+        if mark.is_some_and(|mark| mark.len() != EOF_MARK_BYTES) {
             return Err(self.broken("the EOF marker of the RDB file has the wrong length"));
         }
         let mut left = match mark {
@@ -332,17 +332,17 @@ impl Line<'_> {
         loop {
             let rest = &self.bytes[self.start..];
             // Hold back bytes that may be part of the EOF marker.
-            let spared = if mark.is_some() { MARK_BYTES } else { 0 };
-            let ready = rest.len().saturating_sub(spared).min(left);
-            file.write_all(&rest[..ready]).map_err(unwritten)?;
+            let reserved = if mark.is_some() { EOF_MARK_BYTES } else { 0 };
+            let ready = rest.len().saturating_sub(reserved).min(left);
+            file.write_all(&rest[..ready]).map_err(temp_file_error)?;
             self.start += ready;
             left -= ready;
             source.received.set(source.received.get() + ready as u64);
-            source.inbox.news.notify_one();
+            source.inbox.wakeup.notify_one();
             if mark.map_or(left == 0, |mark| self.bytes[self.start..] == *mark) {
                 break;
             }
-            self.read_within(PERIOD).await?;
+            self.read_within(ACK_INTERVAL).await?;
         }
         self.start += mark.map_or(0, <[u8]>::len);
         Ok(())
@@ -350,6 +350,6 @@ impl Line<'_> {
 }
 
 #[expect(clippy::needless_pass_by_value, reason = "it is passed to `map_err`")]
-fn unwritten(error: std::io::Error) -> Failure {
+fn temp_file_error(error: std::io::Error) -> Failure {
     Failure::unfinished(format!("cannot write a temporary file: {error}; see TMPDIR"))
 }

@@ -5,10 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use quoris_resp::{Reply, encode_command};
 
-use super::{layout::Watcher, source::COMMAND_TIMEOUT};
+use super::{layout::LayoutWatcher, source::COMMAND_TIMEOUT};
 use crate::{
-    failure::{Failure, Outcome},
-    wire::{Connection, Read as _, is_transient, is_unknown},
+    failure::{Failure, CliResult},
+    connection::{Connection, ReplyExt as _, is_transient, is_unknown_command},
 };
 
 /// Source code by library name.
@@ -25,12 +25,12 @@ pub struct Functions {
 
 impl Functions {
     /// Call this before anything is copied.
-    pub async fn new(target: &Watcher) -> Outcome<Functions> {
+    pub async fn new(target: &LayoutWatcher) -> CliResult<Functions> {
         Ok(Functions { foreign: union(target).await?.0.into_keys().collect(), conflict: None })
     }
 
     /// Loads and deletes libraries on every master of the target.
-    pub async fn copy(&mut self, source: &Watcher, target: &Watcher) -> Outcome {
+    pub async fn copy(&mut self, source: &LayoutWatcher, target: &LayoutWatcher) -> CliResult {
         let wanted;
         (wanted, self.conflict) = union(source).await?;
         self.foreign.retain(|name| !wanted.contains_key(name));
@@ -54,7 +54,7 @@ impl Functions {
 }
 
 /// The libraries of all masters, and the name of one on whose code they disagree.
-async fn union(side: &Watcher) -> Outcome<(Libraries, Option<Vec<u8>>)> {
+async fn union(side: &LayoutWatcher) -> CliResult<(Libraries, Option<Vec<u8>>)> {
     let (mut all, mut conflict) = (Libraries::new(), None);
     for master in side.layout.masters() {
         let mut server = Connection::open_as(&master.endpoint, &side.login).await?;
@@ -67,7 +67,7 @@ async fn union(side: &Watcher) -> Outcome<(Libraries, Option<Vec<u8>>)> {
     Ok((all, conflict))
 }
 
-async fn list(server: &mut Connection) -> Outcome<Libraries> {
+async fn list(server: &mut Connection) -> CliResult<Libraries> {
     let reply = function(server, &[b"LIST", b"WITHCODE"]).await?;
     let libraries = reply.items().iter().filter_map(|library| {
         let field = |name| Some(library.field(name)?.as_bytes()?.to_vec());
@@ -76,17 +76,17 @@ async fn list(server: &mut Connection) -> Outcome<Libraries> {
     Ok(libraries.collect())
 }
 
-async fn function(server: &mut Connection, arguments: &[&[u8]]) -> Outcome<Reply> {
+async fn function(server: &mut Connection, arguments: &[&[u8]]) -> CliResult<Reply> {
     let mut request = Vec::new();
     encode_command(&mut request, [&[&b"FUNCTION"[..]], arguments].concat().into_iter());
     let reply = server.pipeline(&request, 1, COMMAND_TIMEOUT).await?.remove(0);
     let Some(error) = reply.as_error() else { return Ok(reply) };
     // Redis before 7.0 has no functions, and the shards of a Quoris cluster share theirs.
-    if arguments[0] == b"LIST" && is_unknown(error) || error.starts_with("ERR Library not found") {
+    if arguments[0] == b"LIST" && is_unknown_command(error) || error.starts_with("ERR Library not found") {
         return Ok(Reply::Null);
     }
     let subcommand = arguments[0].escape_ascii();
     let text = format!("{} refused FUNCTION {subcommand}: {error}", server.endpoint());
-    let may_pass = is_transient(error) || super::values::is_redirect(error);
-    Err(if may_pass { Failure::unreachable(text) } else { Failure::refused(text) })
+    let is_retryable = is_transient(error) || super::values::is_redirect(error);
+    Err(if is_retryable { Failure::unreachable(text) } else { Failure::refused(text) })
 }

@@ -8,14 +8,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use futures::future::join_all;
 use quoris_resp::Reply;
 
-use super::facts::{Facts, facts};
+use super::info::{ServerInfo, fetch_info};
 use crate::{
     address::Address,
     endpoint::{Endpoint, Identity},
-    failure::{Failure, Outcome},
-    login::Login,
-    view::{SLOT_COUNT, SlotRange, slot_ranges, to_ranges},
-    wire::{Connection, Read as _},
+    failure::{Failure, CliResult},
+    login::Credentials,
+    view::{SLOT_COUNT, SlotRange, format_slots, to_ranges},
+    connection::{Connection, ReplyExt as _},
 };
 
 /// A set of hash slots.
@@ -32,7 +32,7 @@ pub fn slots_in(ranges: &[SlotRange]) -> impl Iterator<Item = u16> {
 #[derive(Debug)]
 pub struct Server {
     pub endpoint: Endpoint,
-    pub facts: Facts,
+    pub info: ServerInfo,
     /// The slots that it claims. Empty unless it is a master.
     pub slots: Vec<SlotRange>,
     /// Slots that it is migrating or importing key by key.
@@ -48,10 +48,10 @@ impl Server {
     /// Identifies a history of acknowledged writes. That of a Quoris shard survives failovers and
     /// restarts. Redis can lose writes in both.
     pub fn history(&self) -> String {
-        if self.facts.is_quoris() {
-            return self.facts.text("quoris_shard_id").to_owned();
+        if self.info.is_quoris() {
+            return self.info.text("quoris_shard_id").to_owned();
         }
-        format!("{}/{}", self.node, self.facts.text("run_id"))
+        format!("{}/{}", self.node, self.info.text("run_id"))
     }
 }
 
@@ -91,12 +91,12 @@ impl Layout {
         let open: Slots = servers.iter().flat_map(|server| &server.open).copied().collect();
         let unsettled = if !unserved.is_empty() {
             let cause = errors.first().map(|error| format!(" ({error})")).unwrap_or_default();
-            let slots = slot_ranges(&unserved);
+            let slots = format_slots(&unserved);
             Some(Unsettled::Unserved(format!(
                 "slots {slots} have no single reachable master{cause}"
             )))
         } else if !open.is_empty() {
-            let slots = slot_ranges(&to_ranges(open));
+            let slots = format_slots(&to_ranges(open));
             Some(Unsettled::Migrating(format!("the migration of slots {slots} is not finished")))
         } else {
             None
@@ -128,9 +128,9 @@ impl Layout {
 
 /// Tracks the [`Layout`] of one side as nodes join and leave.
 #[derive(Debug)]
-pub struct Watcher {
+pub struct LayoutWatcher {
     /// The credentials for this side.
-    pub login: Login,
+    pub login: Credentials,
     /// The most recent result.
     pub layout: Layout,
     /// The nodes to ask, by node ID.
@@ -140,12 +140,12 @@ pub struct Watcher {
     assigned: Slots,
 }
 
-impl Watcher {
+impl LayoutWatcher {
     /// Finds the server at `seed`, or all nodes of its cluster.
-    pub async fn open(seed: &Endpoint, login: &Login) -> Outcome<Watcher> {
-        let (server, _) = ask(seed.clone(), None, login).await?;
-        server.facts.check_master(seed)?;
-        if server.facts.number("loading") != 0 {
+    pub async fn open(seed: &Endpoint, login: &Credentials) -> CliResult<LayoutWatcher> {
+        let (server, _) = query_server(seed.clone(), None, login).await?;
+        server.info.check_master(seed)?;
+        if server.info.number("loading") != 0 {
             return Err(Failure::refused(format!(
                 "{seed} is still loading its data; try again when it has finished"
             )));
@@ -153,20 +153,20 @@ impl Watcher {
         if server.assigned.is_empty() {
             return Err(Failure::refused(format!("no slot is assigned in the cluster of {seed}")));
         }
-        let mut watcher = Watcher {
+        let mut watcher = LayoutWatcher {
             login: login.clone(),
             layout: Layout::default(),
             assigned: slots_in(&server.assigned).collect(),
             known: server.peers,
             links: BTreeMap::new(),
         };
-        watcher.ask_all().await?;
+        watcher.refresh_all().await?;
         Ok(watcher)
     }
 
     /// Like [`Self::open`], but fails unless every assigned slot has a reachable master.
-    pub async fn open_served(seed: &Endpoint, login: &Login) -> Outcome<Watcher> {
-        let watcher = Watcher::open(seed, login).await?;
+    pub async fn open_served(seed: &Endpoint, login: &Credentials) -> CliResult<LayoutWatcher> {
+        let watcher = LayoutWatcher::open(seed, login).await?;
         match &watcher.layout.unsettled {
             Some(Unsettled::Unserved(text)) => Err(Failure::unreachable(text)),
             _ => Ok(watcher),
@@ -174,31 +174,31 @@ impl Watcher {
     }
 
     /// Asks the known masters, and all other nodes only if something has changed.
-    pub async fn poll(&mut self) -> Outcome {
+    pub async fn poll(&mut self) -> CliResult {
         if self.layout.unsettled.is_none() {
             let masters = self.layout.masters().map(|it| (it.node.clone(), it.endpoint.clone()));
-            let (servers, errors) = self.ask_each(masters.collect()).await?;
+            let (servers, errors) = self.query_each(masters.collect()).await?;
             let layout = Layout::new(servers, &self.assigned, &errors);
             if layout.unsettled.is_none() && layout.ownership() == self.layout.ownership() {
                 self.layout = layout;
                 return Ok(());
             }
         }
-        self.ask_all().await
+        self.refresh_all().await
     }
 
     /// Asks every node, including replicas, masters without slots and nodes that have just joined.
-    pub async fn ask_all(&mut self) -> Outcome {
+    pub async fn refresh_all(&mut self) -> CliResult {
         let (mut servers, mut errors) = (Vec::<Server>::new(), Vec::new());
-        let (mut asked, mut next) = (BTreeSet::new(), self.known.clone());
+        let (mut queried, mut next) = (BTreeSet::new(), self.known.clone());
         while !next.is_empty() {
-            asked.extend(next.iter().map(|(node, it)| (node.clone(), it.address().clone())));
-            let (answered, failed) = self.ask_each(next).await?;
+            queried.extend(next.iter().map(|(node, it)| (node.clone(), it.address().clone())));
+            let (answered, failed) = self.query_each(next).await?;
             servers.extend(answered);
             errors.extend(failed);
             let peers = servers.iter().flat_map(|server| server.peers.clone());
             next = peers
-                .filter(|(node, it)| !asked.contains(&(node.clone(), it.address().clone())))
+                .filter(|(node, it)| !queried.contains(&(node.clone(), it.address().clone())))
                 .filter(|(node, _)| servers.iter().all(|server| server.node != *node))
                 .collect();
         }
@@ -216,19 +216,19 @@ impl Watcher {
     }
 
     /// Returns the servers that answered, and the errors of the others.
-    async fn ask_each(
+    async fn query_each(
         &mut self,
         nodes: BTreeMap<String, Endpoint>,
-    ) -> Outcome<(Vec<Server>, Vec<String>)> {
-        let asking = nodes.into_iter().map(|(node, endpoint)| {
+    ) -> CliResult<(Vec<Server>, Vec<String>)> {
+        let queries = nodes.into_iter().map(|(node, endpoint)| {
             let link = self.links.remove(&node);
-            ask(endpoint, link, &self.login)
+            query_server(endpoint, link, &self.login)
         });
         let (mut servers, mut errors) = (Vec::new(), Vec::new());
-        for answer in join_all(asking.collect::<Vec<_>>()).await {
+        for answer in join_all(queries.collect::<Vec<_>>()).await {
             match answer {
                 Ok((server, link)) => {
-                    server.facts.check_master(&server.endpoint)?;
+                    server.info.check_master(&server.endpoint)?;
                     self.links.insert(server.node.clone(), link);
                     servers.push(server);
                 }
@@ -239,33 +239,33 @@ impl Watcher {
     }
 }
 
-async fn ask(
+async fn query_server(
     endpoint: Endpoint,
     link: Option<Connection>,
-    login: &Login,
-) -> Outcome<(Server, Connection)> {
+    login: &Credentials,
+) -> CliResult<(Server, Connection)> {
     let mut link = match link {
         Some(link) => link,
         None => Connection::open_as(&endpoint, login).await?,
     };
-    let (facts, identity) = (facts(&mut link).await?, link.identity().clone());
+    let (info, identity) = (fetch_info(&mut link).await?, link.identity().clone());
     // A node that is removed from its cluster forms a new one and keeps its connections.
-    if facts.text("quoris_cluster_id") != identity.cluster {
+    if info.text("quoris_cluster_id") != identity.cluster {
         return Err(Failure::unreachable(format!("{endpoint} has left the cluster")));
     }
     let mut server = Server {
         endpoint: link.endpoint(),
-        facts,
+        info,
         slots: Vec::new(),
         open: Slots::new(),
         peers: BTreeMap::new(),
         assigned: Vec::new(),
         node: identity.node,
     };
-    if !server.facts.is_cluster() {
+    if !server.info.is_cluster() {
         (server.slots, server.assigned) = (vec![ALL_SLOTS], vec![ALL_SLOTS]);
         server.peers.insert(String::new(), link.endpoint());
-    } else if server.facts.is_quoris() {
+    } else if server.info.is_quoris() {
         for shard in link.view().await?.shards {
             if shard.members.iter().any(|member| member.id == server.node) {
                 server.slots.clone_from(&shard.slots);
@@ -276,9 +276,9 @@ async fn ask(
     } else {
         let nodes = link.call(&["CLUSTER", "NODES"]).await?.text().unwrap_or_default();
         let slots = link.call(&["CLUSTER", "SLOTS"]).await?;
-        read_nodes(&mut server, &nodes, &slots);
+        parse_cluster_nodes(&mut server, &nodes, &slots);
     }
-    if server.facts.text("role") == "slave" {
+    if server.info.text("role") == "slave" {
         server.slots.clear();
     }
     Ok((server, link))
@@ -286,7 +286,7 @@ async fn ask(
 
 /// Reads the reply to `CLUSTER NODES` of Redis or Valkey. `slots`, the reply to `CLUSTER SLOTS`, has the
 /// addresses that clients are meant to use, but only for the shards that own slots.
-fn read_nodes(server: &mut Server, nodes: &str, slots: &Reply) {
+fn parse_cluster_nodes(server: &mut Server, nodes: &str, slots: &Reply) {
     let members = slots.items().iter().flat_map(|range| range.items().iter().skip(2));
     let preferred: BTreeMap<String, (String, String)> = members
         .filter_map(|member| {

@@ -24,13 +24,13 @@ mod barrier;
 mod changes;
 mod compare;
 mod copy;
-mod facts;
+mod info;
 mod follow;
 mod functions;
 mod layout;
-pub mod shadow;
+pub mod compare_command;
 mod source;
-mod switch;
+mod cutover;
 mod values;
 
 use std::time::Duration;
@@ -39,82 +39,82 @@ use serde_json::json;
 use tokio::{signal::ctrl_c, task::LocalSet, time::sleep};
 
 use self::{
-    copy::{CATCH_UP_TIMEOUT, Control, Copier, End},
-    facts::facts,
-    layout::Watcher,
+    copy::{CATCH_UP_TIMEOUT, Control, Copier, StopCondition},
+    info::fetch_info,
+    layout::LayoutWatcher,
 };
 use crate::{
     address::Address,
     args::{Export, Import},
     confirm::confirm,
     endpoint::Endpoint,
-    failure::{Failure, Outcome},
-    login::Login,
-    output::say,
+    failure::{Failure, CliResult},
+    login::Credentials,
+    output::print_line,
     progress::Progress,
     restore,
     selection::Selection,
-    survey,
-    table::{bytes, counted},
+    diagnostics,
+    table::{format_bytes, pluralize},
     view::{Member, Role, Shard, View},
-    wire::Connection,
+    connection::Connection,
     writer::Writer,
 };
 
 /// Runs `import`.
-pub async fn import(args: &Import) -> Outcome {
-    let source = Watcher::open_served(&args.source.address, &args.source.login()).await?;
+pub async fn import(args: &Import) -> CliResult {
+    let source = LayoutWatcher::open_served(&args.source.address, &args.source.login()).await?;
     let password = args.access.password.as_deref();
-    let survey = survey::take(&args.node, password).await?;
+    let status = diagnostics::collect(&args.node, password).await?;
     if args.consent.dry_run {
         describe(&source, &args.selection, &args.node);
         return Ok(());
     }
-    restore::check(&survey, args.replace, args.consent.yes)?;
-    let target = Watcher::open(&args.node, &Login::own(password)).await?;
-    let writer = Writer::new(&args.node, Login::own(password), survey.view);
-    let end = if args.cut_over { End::ChangeOver } else { End::Interrupt };
+    restore::check_target(&status, args.replace, args.consent.yes)?;
+    let target = LayoutWatcher::open(&args.node, &Credentials::for_cluster(password)).await?;
+    let writer = Writer::new(&args.node, Credentials::for_cluster(password), status.view);
+    let end = if args.cut_over { StopCondition::Cutover } else { StopCondition::Interrupt };
     let sides = (source, target);
     copy(sides, writer, &args.selection, (end, !args.replace), args.output.json).await
 }
 
 /// Runs `export`.
-pub async fn export(args: &Export) -> Outcome {
-    let there = Login::new(args.target_user.as_deref(), args.target_password.as_deref());
-    let own = Login::own(args.access.password.as_deref());
-    let source = Watcher::open_served(&args.node, &own).await?;
-    let view = view_of(&args.target, &there).await?;
+pub async fn export(args: &Export) -> CliResult {
+    let target_login = Credentials::new(args.target_user.as_deref(), args.target_password.as_deref());
+    let cluster_login = Credentials::for_cluster(args.access.password.as_deref());
+    let source = LayoutWatcher::open_served(&args.node, &cluster_login).await?;
+    let view = view_of(&args.target, &target_login).await?;
     if args.consent.dry_run {
         describe(&source, &args.selection, &args.target);
         return Ok(());
     }
-    let target = Watcher::open_served(&args.target, &there).await?;
-    let writer = Writer::new(&args.target, there, view);
-    let keys: u64 = target.layout.masters().map(|master| master.facts.key_count()).sum();
+    let target = LayoutWatcher::open_served(&args.target, &target_login).await?;
+    let writer = Writer::new(&args.target, target_login, view);
+    let keys: u64 = target.layout.masters().map(|master| master.info.key_count()).sum();
     if keys > 0 && !args.replace {
         return Err(Failure::refused(format!(
             "{} has {}; add --replace to overwrite existing keys with the same names and keep \
              the others",
             args.target,
-            counted(keys, "key")
+            pluralize(keys, "key")
         )));
     }
     if keys > 0 {
         confirm("Overwrite existing keys with the same names?", args.consent.yes)?;
     }
-    let end = if args.once { End::WhenCopied } else { End::Interrupt };
+    let end = if args.once { StopCondition::CaughtUp } else { StopCondition::Interrupt };
     let sides = (source, target);
     copy(sides, writer, &args.selection, (end, !args.replace), args.output.json).await
 }
 
 /// Returns the target's slot ownership. A server without cluster mode owns all slots.
-async fn view_of(address: &Endpoint, login: &Login) -> Outcome<View> {
+async fn view_of(address: &Endpoint, login: &Credentials) -> CliResult<View> {
     let mut server = Connection::open_as(address, login).await?;
-    let facts = facts(&mut server).await?;
-    if facts.number("cluster_enabled") != 0 {
+    let info = fetch_info(&mut server).await?;
+    if info.number("cluster_enabled") != 0 {
         return server.view().await;
     }
-    if facts.text("role") == "slave" {
+    if info.text("role") == "slave" {
         return Err(Failure::refused(format!("{address} is a replica and does not accept writes")));
     }
     let member = Member {
@@ -132,12 +132,12 @@ async fn view_of(address: &Endpoint, login: &Login) -> Outcome<View> {
 
 /// Copies until `end`. Fails unless the target is then complete and current.
 async fn copy(
-    sides: (Watcher, Watcher),
+    sides: (LayoutWatcher, LayoutWatcher),
     writer: Writer,
     selection: &Selection,
-    (end, is_mirror): (End, bool),
+    (end, is_mirror): (StopCondition, bool),
     is_json: bool,
-) -> Outcome {
+) -> CliResult {
     let name = sides.0.layout.masters().next().map(|master| master.endpoint.address().clone());
     let copying = async {
         let mut copier =
@@ -148,7 +148,7 @@ async fn copy(
             () = interrupt(end, &control) => Err(Failure::unfinished("interrupted")),
         };
         match outcome {
-            Ok(switched) => Ok((copier.keys, copier.changes, switched)),
+            Ok(cutover) => Ok((copier.keys, copier.changes, cutover)),
             Err(failure) => {
                 let text =
                     format!("{failure}; the copy is incomplete and may lack {}", copier.missing());
@@ -156,51 +156,51 @@ async fn copy(
             }
         }
     };
-    let (keys, changes, switched) = LocalSet::new().run_until(copying).await?;
+    let (keys, changes, cutover) = LocalSet::new().run_until(copying).await?;
     if is_json {
-        say(json!({
+        print_line(json!({
             "keys": keys,
             "changes": changes,
             "left": 0,
-            "cut_over": switched.is_some(),
-            "compared": switched.map(|switched| switched.compared),
-            "source_refuses_writes": switched.is_some_and(|switched| switched.is_closed),
+            "cut_over": cutover.is_some(),
+            "compared": cutover.map(|cutover| cutover.compared),
+            "source_refuses_writes": cutover.is_some_and(|cutover| cutover.rejects_writes),
         }));
         return Ok(());
     }
-    say(format_args!("copied {}, followed by {}", counted(keys, "key"), counted(changes, "change")));
-    if let Some((switched, name)) = switched.zip(name) {
-        say(switched.summary(&name));
+    print_line(format_args!("copied {}, followed by {}", pluralize(keys, "key"), pluralize(changes, "change")));
+    if let Some((cutover, name)) = cutover.zip(name) {
+        print_line(cutover.summary(&name));
     }
     Ok(())
 }
 
 /// Waits for Ctrl-C, and returns when the copier is to be cancelled. A copier that follows first gets
 /// time to catch up, unless Ctrl-C is pressed again.
-async fn interrupt(end: End, control: &Control) {
+async fn interrupt(end: StopCondition, control: &Control) {
     let _ = ctrl_c().await;
     control.is_interrupted.set(true);
-    if end == End::Interrupt {
+    if end == StopCondition::Interrupt {
         tokio::select! {
             _ = ctrl_c() => {}
             () = sleep(2 * CATCH_UP_TIMEOUT) => {}
         }
     }
-    while control.is_switching.get() {
+    while control.is_cutting_over.get() {
         sleep(Duration::from_millis(10)).await;
     }
 }
 
 /// Prints what would be copied, for `--dry-run`.
-fn describe(source: &Watcher, selection: &Selection, target: &Address) {
+fn describe(source: &LayoutWatcher, selection: &Selection, target: &Address) {
     for master in source.layout.masters() {
-        say(format_args!(
+        print_line(format_args!(
             "{}: {}, {}{}, {} of memory, to {target}",
             master.endpoint,
-            master.facts.version(),
+            master.info.version(),
             if selection.is_partial() { "a subset of " } else { "" },
-            counted(master.facts.key_count(), "key"),
-            bytes(master.facts.number("used_memory")),
+            pluralize(master.info.key_count(), "key"),
+            format_bytes(master.info.number("used_memory")),
         ));
     }
 }

@@ -12,9 +12,9 @@ use tokio::sync::Notify;
 use super::{changes::Changes, layout::Slots};
 use crate::{
     endpoint::Endpoint,
-    failure::{Failure, Outcome},
-    login::Login,
-    wire::Connection,
+    failure::{Failure, CliResult},
+    login::Credentials,
+    connection::Connection,
 };
 
 /// The reply timeout for a source, which may be busy or forking.
@@ -28,7 +28,7 @@ pub struct Inbox {
     /// The error at which a follower has given up.
     pub failure: RefCell<Option<Failure>>,
     /// Wakes the copier.
-    pub news: Notify,
+    pub wakeup: Notify,
 }
 
 /// The RDB file of the first full sync, which is faster to load than a scan.
@@ -76,12 +76,12 @@ pub struct Source {
     pub position: RefCell<Position>,
     /// Shared by all sources.
     pub inbox: Rc<Inbox>,
-    login: Login,
+    login: Credentials,
 }
 
 impl Source {
     /// A source that is not followed yet and has no slots.
-    pub fn new(endpoint: Endpoint, login: &Login, snapshot: Snapshot, inbox: &Rc<Inbox>) -> Source {
+    pub fn new(endpoint: Endpoint, login: &Credentials, snapshot: Snapshot, inbox: &Rc<Inbox>) -> Source {
         Source {
             endpoint: RefCell::new(endpoint),
             slots: RefCell::default(),
@@ -98,8 +98,8 @@ impl Source {
     }
 
     /// Opens a connection to it.
-    pub async fn connect(&self) -> Outcome<Connection> {
-        Ok(Connection::open_as(&self.endpoint(), &self.login).await?.with_patience(COMMAND_TIMEOUT))
+    pub async fn connect(&self) -> CliResult<Connection> {
+        Ok(Connection::open_as(&self.endpoint(), &self.login).await?.with_timeout(COMMAND_TIMEOUT))
     }
 
     /// Whether a change to a value that is read now will be noted.
@@ -108,7 +108,7 @@ impl Source {
     }
 
     /// Invalidates all slots of this source, because changes may have been missed.
-    pub fn lose_track(&self) {
+    pub fn invalidate(&self) {
         self.snapshot.replace(Snapshot::Unused);
         self.inbox.changes.borrow_mut().invalidate(&self.slots.borrow());
     }

@@ -11,10 +11,10 @@ use super::{
     source::{COMMAND_TIMEOUT, Source},
 };
 use crate::{
-    failure::{Code, Failure, Outcome},
-    output::tell,
-    selection::Named,
-    wire::{Connection, Read as _, is_transient, is_unknown},
+    failure::{Code, Failure, CliResult},
+    output::eprint_line,
+    selection::DbKey,
+    connection::{Connection, ReplyExt as _, is_transient, is_unknown_command},
     writer::{self, Request},
 };
 
@@ -28,7 +28,7 @@ pub fn is_redirect(error: &str) -> bool {
 }
 
 /// Turns an error that a retry may overcome into `Ok(Err(reason))`. Any other ends the copy.
-pub fn retryable<T>(outcome: Outcome<T>) -> Outcome<Result<T, String>> {
+pub fn retryable<T>(outcome: CliResult<T>) -> CliResult<Result<T, String>> {
     match outcome {
         Ok(value) => Ok(Ok(value)),
         Err(failure) if failure.code == Code::Unreachable => Ok(Err(failure.to_string())),
@@ -37,12 +37,12 @@ pub fn retryable<T>(outcome: Outcome<T>) -> Outcome<Result<T, String>> {
 }
 
 /// Sends a command. A transient error or a redirect counts as an unreachable server.
-pub async fn call(server: &mut Connection, words: &[&str]) -> Outcome<Reply> {
-    let reply = server.ask(words).await?;
+pub async fn call(server: &mut Connection, args: &[&str]) -> CliResult<Reply> {
+    let reply = server.call_raw(args).await?;
     let Some(error) = reply.as_error() else { return Ok(reply) };
-    let text = format!("{} refused {}: {error}", server.endpoint(), words[0]);
-    let may_pass = is_transient(error) || is_redirect(error);
-    Err(if may_pass { Failure::unreachable(text) } else { Failure::refused(text) })
+    let text = format!("{} refused {}: {error}", server.endpoint(), args[0]);
+    let is_retryable = is_transient(error) || is_redirect(error);
+    Err(if is_retryable { Failure::unreachable(text) } else { Failure::refused(text) })
 }
 
 /// A source, the task that follows it, and a connection for reading its values.
@@ -53,7 +53,7 @@ pub struct Reader {
     /// With its selected database.
     link: Option<(Connection, u16)>,
     /// The server has `PEXPIRETIME` (Redis 7.0), so expiration times are copied exactly.
-    has_deadlines: bool,
+    has_pexpiretime: bool,
 }
 
 impl Drop for Reader {
@@ -83,16 +83,16 @@ impl Reader {
     pub fn new(source: Source) -> Reader {
         let source = Rc::new(source);
         let follower = tokio::task::spawn_local(super::follow::follow(Rc::clone(&source)));
-        Reader { source, follower, link: None, has_deadlines: true }
+        Reader { source, follower, link: None, has_pexpiretime: true }
     }
 
     /// Runs each of `commands` on each key. Returns `None` if the server has no such database.
-    async fn ask(
+    async fn run_on_keys(
         &mut self,
         db: u16,
         keys: &[&[u8]],
         commands: &[&str],
-    ) -> Outcome<Option<Vec<Reply>>> {
+    ) -> CliResult<Option<Vec<Reply>>> {
         // After an error the connection is dropped, because replies may be outstanding.
         let (mut server, selected) = match self.link.take() {
             Some(link) if link.0.endpoint() == self.source.endpoint() => link,
@@ -101,7 +101,7 @@ impl Reader {
         if selected != db {
             let select = ["SELECT", &db.to_string()];
             if server
-                .ask(&select)
+                .call_raw(&select)
                 .await?
                 .as_error()
                 .is_some_and(|it| it.starts_with("ERR") && db > 0)
@@ -118,20 +118,20 @@ impl Reader {
             }
         }
         let replies =
-            server.pipeline(&request, keys.len() * commands.len(), writer::PATIENCE).await?;
+            server.pipeline(&request, keys.len() * commands.len(), writer::BATCH_TIMEOUT).await?;
         self.link = Some((server, db));
         Ok(Some(replies))
     }
 
     /// With `only_exists`, a present value has no payload.
-    async fn read(&mut self, db: u16, keys: &[&[u8]], only_exists: bool) -> Outcome<Vec<Value>> {
-        let ttl = if self.has_deadlines { "PEXPIRETIME" } else { "PTTL" };
+    async fn read(&mut self, db: u16, keys: &[&[u8]], only_exists: bool) -> CliResult<Vec<Value>> {
+        let ttl = if self.has_pexpiretime { "PEXPIRETIME" } else { "PTTL" };
         let commands: &[&str] = if only_exists { &[ttl] } else { &[ttl, "DUMP"] };
-        let Some(replies) = self.ask(db, keys, commands).await? else {
+        let Some(replies) = self.run_on_keys(db, keys, commands).await? else {
             return Ok(keys.iter().map(|_| Value::Missing).collect());
         };
-        if self.has_deadlines && replies.first().and_then(Reply::as_error).is_some_and(is_unknown) {
-            self.has_deadlines = false;
+        if self.has_pexpiretime && replies.first().and_then(Reply::as_error).is_some_and(is_unknown_command) {
+            self.has_pexpiretime = false;
             return Box::pin(self.read(db, keys, only_exists)).await;
         }
         let (mut replies, mut values) = (replies.into_iter(), Vec::new());
@@ -152,7 +152,7 @@ impl Reader {
                 (None, ttl) => match dump {
                     Reply::Bulk(payload) => {
                         let ttl = ttl.filter(|ttl| *ttl >= 0).map_or(0, |ttl| ttl.max(1));
-                        Value::Present(Dump { payload, ttl, is_absolute: self.has_deadlines })
+                        Value::Present(Dump { payload, ttl, is_absolute: self.has_pexpiretime })
                     }
                     _ => Value::Missing,
                 },
@@ -167,10 +167,10 @@ impl Copier<'_> {
     /// on a server that is not followed would go unnoticed.
     async fn read<'k>(
         &mut self,
-        keys: impl Iterator<Item = &'k Named>,
+        keys: impl Iterator<Item = &'k DbKey>,
         only_exists: bool,
-    ) -> Outcome<BTreeMap<&'k Named, Value>> {
-        let mut groups: BTreeMap<_, Vec<&Named>> = BTreeMap::new();
+    ) -> CliResult<BTreeMap<&'k DbKey, Value>> {
+        let mut groups: BTreeMap<_, Vec<&DbKey>> = BTreeMap::new();
         for named in keys {
             let owner = self.owners[usize::from(key_slot(&named.1).get())].clone();
             groups.entry((owner, named.0)).or_default().push(named);
@@ -192,19 +192,19 @@ impl Copier<'_> {
     }
 
     /// Notes those of the source's keys that may not exist any more.
-    pub(super) async fn note_missing(&mut self, keys: &[Named]) -> Outcome {
+    pub(super) async fn mark_missing(&mut self, keys: &[DbKey]) -> CliResult {
         let values = self.read(keys.iter(), true).await?;
         let missing = keys.iter().filter(|it| !matches!(values.get(it), Some(Value::Present(_))));
         let mut changes = self.inbox.changes.borrow_mut();
-        missing.for_each(|(db, key)| changes.note(*db, key));
+        missing.for_each(|(db, key)| changes.mark_dirty(*db, key));
         Ok(())
     }
 
     /// Copies the current values of the selected keys, and returns their number. Keys that cannot be read
     /// now are noted again.
-    pub(super) async fn copy(&mut self, keys: Vec<Named>) -> Outcome<usize> {
+    pub(super) async fn copy(&mut self, keys: Vec<DbKey>) -> CliResult<usize> {
         // `--rename` and `--database` can map several keys to one, which is deleted only if all are gone.
-        let mut units: BTreeMap<Named, Vec<Named>> = BTreeMap::new();
+        let mut units: BTreeMap<DbKey, Vec<DbKey>> = BTreeMap::new();
         for named in keys {
             let Some(target) = self.selection.target(named.0, &named.1) else { continue };
             let mut origins = self.selection.origins(target.0, &target.1);
@@ -224,18 +224,18 @@ impl Copier<'_> {
                     self.record(origin, dump.payload.len(), is_stream);
                     if payload_version(&dump.payload) > self.dump_version {
                         let downgraded = self.downgrade(origin, target, &mut dump.payload).await;
-                        let Ok(deadlines) = retryable(downgraded)? else {
-                            self.inbox.changes.borrow_mut().note(origin.0, &origin.1);
+                        let Ok(field_ttls) = retryable(downgraded)? else {
+                            self.inbox.changes.borrow_mut().mark_dirty(origin.0, &origin.1);
                             continue;
                         };
-                        follow_ups.extend(deadlines);
+                        follow_ups.extend(field_ttls);
                     }
                     requests.push(restore(target, &dump));
                 }
-                Some(((db, key), _)) => self.inbox.changes.borrow_mut().note(*db, key),
+                Some(((db, key), _)) => self.inbox.changes.borrow_mut().mark_dirty(*db, key),
                 None => {
                     origins.iter().for_each(|origin| self.forget(origin));
-                    requests.push(Request::about(key, *db, &[b"DEL", key]));
+                    requests.push(Request::for_key(key, *db, &[b"DEL", key]));
                 }
             }
         }
@@ -252,10 +252,10 @@ impl Copier<'_> {
     /// Returns the requests that restore the TTLs of hash fields, which that format cannot hold.
     async fn downgrade(
         &mut self,
-        origin: &Named,
-        (db, key): &Named,
+        origin: &DbKey,
+        (db, key): &DbKey,
         payload: &mut Vec<u8>,
-    ) -> Outcome<Vec<Request>> {
+    ) -> CliResult<Vec<Request>> {
         let owner = self.owners[usize::from(key_slot(&origin.1).get())].as_deref();
         let reader =
             owner.and_then(|owner| self.readers.get_mut(owner)).expect("the key was just read from this owner");
@@ -268,34 +268,34 @@ impl Copier<'_> {
         let reply = server.pipeline(&request, 1, COMMAND_TIMEOUT).await?.remove(0);
         reader.link = Some((server, selected));
         let name = origin.1.escape_ascii();
-        let [Reply::Bulk(converted), Reply::Integer(had_producers), deadlines] = reply.items()
+        let [Reply::Bulk(converted), Reply::Integer(had_producers), field_ttls] = reply.items()
         else {
-            let why = reply.as_error().unwrap_or_default();
+            let reason = reply.as_error().unwrap_or_default();
             return Err(Failure::refused(format!(
-                "the target is too old for the key {name} (database {}): {why}; leave it out with --exclude",
+                "the target is too old for the key {name} (database {}): {reason}; leave it out with --exclude",
                 origin.0
             )));
         };
         if *had_producers != 0 && !std::mem::replace(&mut self.has_warned_of_producers, true) {
-            tell(format_args!(
+            eprint_line(format_args!(
                 "warning: the target cannot deduplicate XADD; the producer IDs of {name} and any \
                  other stream are not copied"
             ));
         }
         payload.clone_from(converted);
-        let requests = deadlines.items().chunks_exact(2).filter_map(|pair| {
+        let requests = field_ttls.items().chunks_exact(2).filter_map(|pair| {
             let (field, at_ms) = (pair[0].as_bytes()?, pair[1].text()?);
-            let words = [&b"HPEXPIREAT"[..], key, at_ms.as_bytes(), b"FIELDS", b"1", field];
-            Some(Request::about(key, *db, &words))
+            let args = [&b"HPEXPIREAT"[..], key, at_ms.as_bytes(), b"FIELDS", b"1", field];
+            Some(Request::for_key(key, *db, &args))
         });
         Ok(requests.collect())
     }
 }
 
-fn restore((db, key): &Named, dump: &Dump) -> Request {
+fn restore((db, key): &DbKey, dump: &Dump) -> Request {
     let ttl = dump.ttl.to_string();
-    let words = [&b"RESTORE"[..], key, ttl.as_bytes(), &dump.payload, b"REPLACE", b"ABSTTL"];
-    Request::about(key, *db, &words[..words.len() - usize::from(!dump.is_absolute)])
+    let args = [&b"RESTORE"[..], key, ttl.as_bytes(), &dump.payload, b"REPLACE", b"ABSTTL"];
+    Request::for_key(key, *db, &args[..args.len() - usize::from(!dump.is_absolute)])
 }
 
 /// A payload ends with its format version (2 bytes, little-endian) and a checksum (8 bytes).

@@ -6,34 +6,34 @@ use std::time::Duration;
 use serde_json::json;
 use tokio::{signal::ctrl_c, time::sleep};
 
-use super::job::{Job, State, list, slots_of};
+use super::job::{Job, JobState, list, total_slots};
 use crate::{
     client::Client,
-    failure::{Failure, Outcome},
-    output::say,
+    failure::{Failure, CliResult},
+    output::print_line,
     progress::Progress,
-    table::{bytes, grouped},
+    table::{format_bytes, format_count},
 };
 
-const PERIOD: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Polls the given jobs until all have finished, and returns them. With `as_json`, prints one line
 /// per poll.
-pub async fn watch(client: &mut Client, ids: &[String], as_json: bool) -> Outcome<Vec<Job>> {
+pub async fn watch(client: &mut Client, ids: &[String], as_json: bool) -> CliResult<Vec<Job>> {
     let mut progress = Progress::new(as_json);
     let watched = async {
         loop {
             let jobs = list(client).await?;
             let jobs: Vec<Job> = jobs.into_iter().filter(|job| ids.contains(&job.id)).collect();
-            progress.part(part(&jobs), summary(&jobs));
+            progress.set_fraction(fraction_done(&jobs), summary(&jobs));
             if as_json {
-                say(json!({ "jobs": jobs }));
+                print_line(json!({ "jobs": jobs }));
             }
             // The cluster drops old jobs from its history, but never an active one.
             if jobs.iter().all(Job::has_ended) {
                 return Ok(jobs);
             }
-            sleep(PERIOD).await;
+            sleep(POLL_INTERVAL).await;
         }
     };
     let outcome = tokio::select! {
@@ -48,8 +48,8 @@ pub async fn watch(client: &mut Client, ids: &[String], as_json: bool) -> Outcom
 }
 
 /// Fails if any of the finished jobs was cancelled.
-pub fn conclude(jobs: &[Job]) -> Outcome {
-    let Some(job) = jobs.iter().find(|job| job.state == State::Cancelled) else { return Ok(()) };
+pub fn require_success(jobs: &[Job]) -> CliResult {
+    let Some(job) = jobs.iter().find(|job| job.state == JobState::Cancelled) else { return Ok(()) };
     let reason = if job.last_error.is_empty() { "cancelled on request" } else { &job.last_error };
     Err(Failure::unfinished(format!(
         "job {} ended without migrating its slots: {reason}; the source shard still serves \
@@ -59,40 +59,40 @@ pub fn conclude(jobs: &[Job]) -> Outcome {
 }
 
 /// Returns the overall progress from 0 to 1, weighted by slot count.
-fn part(jobs: &[Job]) -> f64 {
-    let done = |job: &Job| job.part() * slots_of([job]) as f64;
-    let total = slots_of(jobs) as f64;
+fn fraction_done(jobs: &[Job]) -> f64 {
+    let done = |job: &Job| job.fraction_done() * total_slots([job]) as f64;
+    let total = total_slots(jobs) as f64;
     if total == 0.0 { 1.0 } else { jobs.iter().map(done).sum::<f64>() / total }
 }
 
 /// `455/1,365 slots, 12,345/40,000 keys, 56.2 MiB/s, 34 s left`.
 pub fn summary(jobs: &[Job]) -> String {
-    let moved = jobs.iter().filter(|job| job.state == State::Moved);
+    let moved = jobs.iter().filter(|job| job.state == JobState::Moved);
     let sum = |number: fn(&Job) -> u64| jobs.iter().map(number).sum::<u64>();
     let mut text = format!(
         "{}/{} slots, {}/{} keys",
-        grouped(slots_of(moved) as u64),
-        grouped(slots_of(jobs) as u64),
-        grouped(sum(|job| job.keys_sent.min(job.keys_total))),
-        grouped(sum(|job| job.keys_total)),
+        format_count(total_slots(moved) as u64),
+        format_count(total_slots(jobs) as u64),
+        format_count(sum(|job| job.keys_sent.min(job.keys_total))),
+        format_count(sum(|job| job.keys_total)),
     );
     let active: Vec<&Job> = jobs.iter().filter(|job| !job.has_ended()).collect();
     if active.is_empty() {
         return text;
     }
-    if active.iter().all(|job| job.state == State::Paused) {
+    if active.iter().all(|job| job.state == JobState::Paused) {
         return text + ", paused";
     }
     let speed = active.iter().map(|job| job.bytes_per_second).sum();
-    text.extend([", ", &bytes(speed), "/s"]);
+    text.extend([", ", &format_bytes(speed), "/s"]);
     if let Some(seconds) = active.iter().filter_map(|job| job.seconds_left()).max() {
-        text.extend([", ", &duration(seconds), " left"]);
+        text.extend([", ", &format_duration(seconds), " left"]);
     }
     text
 }
 
 /// `34 s`, `2:05 min`, `3:10 h`.
-pub fn duration(seconds: u64) -> String {
+pub fn format_duration(seconds: u64) -> String {
     match seconds {
         0..60 => format!("{seconds} s"),
         60..3600 => format!("{}:{:02} min", seconds / 60, seconds % 60),
@@ -108,19 +108,19 @@ mod tests {
     #[test]
     fn jobs_are_summed() {
         let mut jobs = [job("a", "x", "y"), job("b", "x", "z")];
-        jobs[0].state = State::Moved;
+        jobs[0].state = JobState::Moved;
         jobs[0].keys_sent = 1000;
         assert_eq!(summary(&jobs), "100/200 slots, 1,500/2,000 keys, 10.0 MiB/s, 5 s left");
-        assert_eq!(part(&jobs), 0.75);
-        jobs[1].state = State::Paused;
+        assert_eq!(fraction_done(&jobs), 0.75);
+        jobs[1].state = JobState::Paused;
         assert_eq!(summary(&jobs), "100/200 slots, 1,500/2,000 keys, paused");
-        jobs[1].state = State::Cancelled;
+        jobs[1].state = JobState::Cancelled;
         assert_eq!(summary(&jobs), "100/200 slots, 1,500/2,000 keys");
-        assert!(conclude(&jobs[..1]).is_ok() && conclude(&jobs).is_err());
+        assert!(require_success(&jobs[..1]).is_ok() && require_success(&jobs).is_err());
     }
 
     #[test]
     fn a_duration_has_one_unit() {
-        assert_eq!([59, 60, 3599, 3600].map(duration), ["59 s", "1:00 min", "59:59 min", "1:00 h"]);
+        assert_eq!([59, 60, 3599, 3600].map(format_duration), ["59 s", "1:00 min", "59:59 min", "1:00 h"]);
     }
 }

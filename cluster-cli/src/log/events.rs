@@ -8,18 +8,18 @@ use super::merge::{Event, Merge};
 use crate::{
     args::Events,
     endpoint::Endpoint,
-    failure::{Failure, Outcome},
-    output::{tell, try_say},
-    wire::{Connection, Read},
+    failure::{Failure, CliResult},
+    output::{eprint_line, try_print_line},
+    connection::{Connection, ReplyExt},
 };
 
 /// The poll interval of `--follow`.
-const PERIOD: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The number of events shown without `--since`.
-const COUNT: usize = 100;
+const DEFAULT_COUNT: usize = 100;
 
 /// Prints the events, oldest first. With `--follow`, keeps polling for new ones.
-pub async fn run(args: &Events) -> Outcome {
+pub async fn run(args: &Events) -> CliResult {
     let password = args.access.password.as_deref();
     let mut seed = Connection::open(&args.node, password).await?;
     let since_ms = match args.since {
@@ -27,16 +27,16 @@ pub async fn run(args: &Events) -> Outcome {
         None => None,
     };
     let mut nodes = Nodes { password, since_ms, all: BTreeMap::new() };
-    nodes.meet(&mut seed).await?;
+    nodes.add_members(&mut seed).await?;
     let mut merge = Merge::default();
-    let mut events = merge.take(nodes.ask().await);
+    let mut events = merge.take(nodes.fetch_events().await);
     if since_ms.is_none() {
-        let surplus = events.len().saturating_sub(COUNT);
+        let surplus = events.len().saturating_sub(DEFAULT_COUNT);
         events.drain(..surplus);
     }
     loop {
         for event in &events {
-            let written = if args.json { try_say(event.document()) } else { try_say(event.line()) };
+            let written = if args.json { try_print_line(event.to_json()) } else { try_print_line(event.line()) };
             if written.is_err() {
                 return Ok(());
             }
@@ -44,14 +44,14 @@ pub async fn run(args: &Events) -> Outcome {
         if !args.follow {
             return Ok(());
         }
-        tokio::time::sleep(PERIOD).await;
-        nodes.meet_newcomers().await;
-        events = merge.take(nodes.ask().await);
+        tokio::time::sleep(POLL_INTERVAL).await;
+        nodes.refresh_members().await;
+        events = merge.take(nodes.fetch_events().await);
     }
 }
 
 /// Returns a node's clock in Unix milliseconds. The local clock may differ from the cluster's.
-pub async fn now_ms(node: &mut Connection) -> Outcome<u64> {
+pub async fn now_ms(node: &mut Connection) -> CliResult<u64> {
     let time = node.call(&["TIME"]).await?;
     let part = |at: usize| time.items().get(at)?.text()?.parse::<u64>().ok();
     let ms = part(0).zip(part(1)).map(|(seconds, micros)| seconds * 1000 + micros / 1000);
@@ -71,12 +71,12 @@ struct Node {
     /// The ID of the last event received.
     last: Option<(u64, u64)>,
     /// The last request failed, and that has been reported.
-    is_missing: bool,
+    is_unreachable: bool,
 }
 
 impl Nodes<'_> {
     /// Adds the members of this node's view.
-    async fn meet(&mut self, node: &mut Connection) -> Outcome {
+    async fn add_members(&mut self, node: &mut Connection) -> CliResult {
         for member in node.view().await?.members() {
             // Replaces the key as well: the address may belong to a new member.
             let known = self.all.remove(&member.endpoint()).unwrap_or_default();
@@ -86,41 +86,41 @@ impl Nodes<'_> {
     }
 
     /// Adds the nodes that have joined since the last poll.
-    async fn meet_newcomers(&mut self) {
+    async fn refresh_members(&mut self) {
         let known = self.all.iter_mut().find(|(_, node)| node.connection.is_some());
         let known =
             known.and_then(|(address, node)| Some((address.clone(), node.connection.take()?)));
         if let Some((address, mut connection)) = known
-            && self.meet(&mut connection).await.is_ok()
+            && self.add_members(&mut connection).await.is_ok()
         {
             self.all.entry(address).or_default().connection = Some(connection);
         }
     }
 
     /// Fetches new events from all nodes. An unreachable node is reported once, on standard error.
-    async fn ask(&mut self) -> Vec<Event> {
+    async fn fetch_events(&mut self) -> Vec<Event> {
         let (password, since_ms) = (self.password, self.since_ms);
-        let asked = self.all.iter_mut().map(async |(address, node)| {
-            let told = node.ask(address, password, since_ms).await;
-            if let Err(failure) = &told
-                && !node.is_missing
+        let requests = self.all.iter_mut().map(async |(address, node)| {
+            let result = node.fetch_events(address, password, since_ms).await;
+            if let Err(failure) = &result
+                && !node.is_unreachable
             {
-                tell(format_args!("cluster-cli: skipping the events of {address}: {failure}"));
+                eprint_line(format_args!("cluster-cli: skipping the events of {address}: {failure}"));
             }
-            node.is_missing = told.is_err();
-            told.unwrap_or_default()
+            node.is_unreachable = result.is_err();
+            result.unwrap_or_default()
         });
-        join_all(asked).await.concat()
+        join_all(requests).await.concat()
     }
 }
 
 impl Node {
-    async fn ask(
+    async fn fetch_events(
         &mut self,
         address: &Endpoint,
         password: Option<&str>,
         since_ms: Option<u64>,
-    ) -> Outcome<Vec<Event>> {
+    ) -> CliResult<Vec<Event>> {
         let mut connection = match self.connection.take() {
             Some(connection) => connection,
             None => Connection::open(address, password).await?,
@@ -130,7 +130,7 @@ impl Node {
         let command = if since.is_some() { &command[..] } else { &command[..2] };
         let reply = connection.call(command).await?;
         self.connection = Some(connection);
-        let events = reply.items().iter().map(|event| Event::read(event, address));
+        let events = reply.items().iter().map(|event| Event::parse(event, address));
         let mut events = events.collect::<Option<Vec<_>>>().ok_or_else(|| {
             Failure::refused("cannot parse the reply to CLUSTER EVENTS; check that the node runs the same \
              release")

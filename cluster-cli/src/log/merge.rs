@@ -6,10 +6,10 @@ use quoris_resp::Reply;
 use serde_json::{Value, json};
 
 use super::time;
-use crate::{address::Address, wire::Read};
+use crate::{address::Address, connection::ReplyExt};
 
 /// Identical events from different nodes within this window count as one.
-const APART_MS_MAX: u64 = 10_000;
+const DEDUP_WINDOW_MS: u64 = 10_000;
 
 /// One entry of a node's event log.
 #[derive(Clone, Debug, PartialEq)]
@@ -30,7 +30,7 @@ pub struct Event {
 
 impl Event {
     /// Parses one element of a reply to `CLUSTER EVENTS`.
-    pub fn read(reply: &Reply, node: &Address) -> Option<Self> {
+    pub fn parse(reply: &Reply, node: &Address) -> Option<Self> {
         let text = |name: &str| reply.field(name)?.text();
         let id = text("id")?;
         let (ms, number) = id.split_once('-')?;
@@ -51,7 +51,7 @@ impl Event {
         format!("{}  {}  {text}", time::format(self.at_ms), self.node)
     }
 
-    pub fn document(&self) -> Value {
+    pub fn to_json(&self) -> Value {
         json!({
             "time": time::format(self.at_ms),
             "unix_ms": self.at_ms,
@@ -63,17 +63,17 @@ impl Event {
 
     /// Returns the key by which duplicates are recognized: the details without durations. `None`
     /// for events that are not shared.
-    fn fact(&self) -> Option<Value> {
-        let mut fact = self.details.clone();
-        fact.as_object_mut()?.retain(|name, _| !name.ends_with("_ms"));
-        self.is_shared.then_some(fact)
+    fn dedup_key(&self) -> Option<Value> {
+        let mut key = self.details.clone();
+        key.as_object_mut()?.retain(|name, _| !name.ends_with("_ms"));
+        self.is_shared.then_some(key)
     }
 }
 
 /// Drops events that another node has already reported.
 #[derive(Debug, Default)]
 pub struct Merge {
-    told: VecDeque<(u64, Value)>,
+    seen: VecDeque<(u64, Value)>,
 }
 
 impl Merge {
@@ -82,19 +82,19 @@ impl Merge {
         events.sort_by(|one, other| {
             (one.at_ms, &one.node, one.id).cmp(&(other.at_ms, &other.node, other.id))
         });
-        events.retain(|event| self.is_news(event));
+        events.retain(|event| self.is_first_report(event));
         events
     }
 
-    fn is_news(&mut self, event: &Event) -> bool {
-        let Some(fact) = event.fact() else { return true };
+    fn is_first_report(&mut self, event: &Event) -> bool {
+        let Some(key) = event.dedup_key() else { return true };
         let at_ms = event.at_ms;
-        while self.told.front().is_some_and(|(told_ms, _)| told_ms + APART_MS_MAX < at_ms) {
-            self.told.pop_front();
+        while self.seen.front().is_some_and(|(seen_ms, _)| seen_ms + DEDUP_WINDOW_MS < at_ms) {
+            self.seen.pop_front();
         }
-        let is_known = self.told.iter().any(|(_, told)| *told == fact);
+        let is_known = self.seen.iter().any(|(_, seen)| *seen == key);
         if !is_known {
-            self.told.push_back((at_ms, fact));
+            self.seen.push_back((at_ms, key));
         }
         !is_known
     }
@@ -120,33 +120,33 @@ mod tests {
     }
 
     #[test]
-    fn what_several_nodes_have_seen_is_told_once() {
+    fn shared_event_is_reported_once() {
         let (lost, found) = (r#"{"event":"lost","node":"x"}"#, |ms: u64| {
             format!(r#"{{"event":"found","silent_ms":{ms}}}"#)
         });
         let mut merge = Merge::default();
-        let news = merge.take(vec![
+        let fresh = merge.take(vec![
             event(2, 1300, lost, true),
             event(1, 1000, lost, true),
             event(1, 5000, &found(4000), true),
             event(3, 5100, &found(4100), true),
             event(3, 20_000, lost, true),
         ]);
-        assert_eq!(times(&news), [1000, 5000, 20_000]);
+        assert_eq!(times(&fresh), [1000, 5000, 20_000]);
         // One node reports the event late.
         assert_eq!(times(&merge.take(vec![event(2, 20_500, lost, true)])), [0; 0]);
     }
 
     #[test]
-    fn what_happened_to_several_nodes_is_told_of_each() {
+    fn per_node_event_is_reported_for_each_node() {
         let started = r#"{"event":"started"}"#;
         let events = vec![event(2, 1000, started, false), event(1, 1000, started, false)];
-        let news = Merge::default().take(events);
-        assert_eq!(news.iter().map(|event| event.node.port).collect::<Vec<_>>(), [1, 2]);
+        let fresh = Merge::default().take(events);
+        assert_eq!(fresh.iter().map(|event| event.node.port).collect::<Vec<_>>(), [1, 2]);
     }
 
     #[test]
-    fn a_reply_becomes_a_line_without_tricks() {
+    fn event_line_strips_control_characters() {
         let bulk = |text: &str| Reply::Bulk(text.as_bytes().to_vec());
         let reply = Reply::Array(vec![
             bulk("id"),
@@ -160,9 +160,9 @@ mod tests {
             bulk("json"),
             bulk("{}"),
         ]);
-        let event = Event::read(&reply, &Address::new("h", 1)).expect("it is well formed");
+        let event = Event::parse(&reply, &Address::new("h", 1)).expect("it is well formed");
         assert_eq!(event.id, (5000, 1));
         assert_eq!(event.line(), "1970-01-01T00:00:05.000Z  h:1  a [2Jb ");
-        assert_eq!(Event::read(&Reply::Array(vec![]), &Address::new("h", 1)), None);
+        assert_eq!(Event::parse(&Reply::Array(vec![]), &Address::new("h", 1)), None);
     }
 }

@@ -6,10 +6,10 @@ mod prune;
 mod segments;
 mod time;
 
-pub use self::{events::now_ms, time::Since};
-use crate::{args::LogCommand, failure::Outcome};
+pub use self::{events::now_ms, time::TimeSpec};
+use crate::{args::LogCommand, failure::CliResult};
 
-pub async fn run(command: &LogCommand) -> Outcome {
+pub async fn run(command: &LogCommand) -> CliResult {
     match command {
         LogCommand::Events(args) => events::run(args).await,
         LogCommand::Print(args) => segments::print(args),

@@ -7,14 +7,14 @@ use serde_json::json;
 
 use crate::{
     args::Prune,
-    failure::{Failure, Outcome},
-    output::say,
+    failure::{Failure, CliResult},
+    output::print_line,
     progress::Progress,
     restore_plan::VerifiedBackup,
-    table::counted,
+    table::pluralize,
 };
 
-pub fn run(args: &Prune) -> Outcome {
+pub fn run(args: &Prune) -> CliResult {
     let mut removed = 0;
     // The archive may be the only copy of what a damaged backup lacks.
     let backup = VerifiedBackup::open(&args.backup, &mut Progress::new(true))?;
@@ -25,9 +25,9 @@ pub fn run(args: &Prune) -> Outcome {
         removed += pruned.map_err(|error| Failure::unfinished(error.to_string()))?;
     }
     if args.output.json {
-        say(json!({ "removed": removed }));
+        print_line(json!({ "removed": removed }));
     } else {
-        say(format_args!("removed {}", counted(removed as u64, "file")));
+        print_line(format_args!("removed {}", pluralize(removed as u64, "file")));
     }
     Ok(())
 }

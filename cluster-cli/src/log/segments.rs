@@ -15,33 +15,33 @@ use tokio::time::sleep;
 use super::time;
 use crate::{
     args::{Segments, Verify},
-    failure::{Failure, Outcome},
-    output::say,
-    table::counted,
-    wire::Read,
+    failure::{Failure, CliResult},
+    output::print_line,
+    table::pluralize,
+    connection::ReplyExt,
 };
 
-const LOOK: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Longer arguments are truncated in the text output.
-const WORD_BYTES_MAX: usize = 200;
+const ARG_BYTES_MAX: usize = 200;
 
 /// Prints the existing entries.
-pub fn print(args: &Segments) -> Outcome {
+pub fn print(args: &Segments) -> CliResult {
     read(&mut open(&args.dir)?, |item| show(&item, args))
 }
 
 /// Prints the existing entries and then new ones, until Ctrl-C.
-pub async fn follow(args: &Segments) -> Outcome {
+pub async fn follow(args: &Segments) -> CliResult {
     let mut tail = open(&args.dir)?;
     loop {
         read(&mut tail, |item| show(&item, args))?;
-        sleep(LOOK).await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 
 /// Validates every record, as a node does at startup.
-pub fn verify(args: &Verify) -> Outcome {
+pub fn verify(args: &Verify) -> CliResult {
     let (mut count, mut first, mut last) = (0, None, None);
     read(&mut open(&args.dir)?, |item| {
         if let LogItem::Record(record) = item {
@@ -51,17 +51,17 @@ pub fn verify(args: &Verify) -> Outcome {
         }
     })?;
     if args.output.json {
-        say(json!({ "records": count, "first": first, "last": last }));
+        print_line(json!({ "records": count, "first": first, "last": last }));
     } else if let (Some(first), Some(last)) = (first, last) {
-        say(format_args!("{}, from index {first} to {last}", counted(count, "valid record")));
+        print_line(format_args!("{}, from index {first} to {last}", pluralize(count, "valid record")));
     } else {
-        say("the log is empty");
+        print_line("the log is empty");
     }
     Ok(())
 }
 
 /// Opens the log, given either a data directory or the log directory itself.
-fn open(dir: &Path) -> Outcome<LogTail> {
+fn open(dir: &Path) -> CliResult<LogTail> {
     let inner: PathBuf = dir.join("aof");
     let dir = if inner.is_dir() { inner } else { dir.to_owned() };
     if dir.is_dir() {
@@ -71,7 +71,7 @@ fn open(dir: &Path) -> Outcome<LogTail> {
     }
 }
 
-fn read(tail: &mut LogTail, visit: impl FnMut(LogItem)) -> Outcome {
+fn read(tail: &mut LogTail, visit: impl FnMut(LogItem)) -> CliResult {
     tail.read(visit).map_err(|error| Failure::refused(error.to_string()))
 }
 
@@ -84,9 +84,9 @@ fn show(item: &LogItem, args: &Segments) {
         return;
     }
     if args.json {
-        say(document(item));
+        print_line(to_json(item));
     } else {
-        lines(item).iter().for_each(say);
+        lines(item).iter().for_each(print_line);
     }
 }
 
@@ -105,12 +105,12 @@ fn lines(item: &LogItem) -> Vec<String> {
         RecordKind::Batch => {
             let start = start + &time::format(stamp.now_ms) + "  ";
             let commands = commands(&record.payload);
-            commands.iter().map(|words| start.clone() + &spell(words)).collect()
+            commands.iter().map(|args| start.clone() + &format_command(args)).collect()
         }
     }
 }
 
-fn document(item: &LogItem) -> Value {
+fn to_json(item: &LogItem) -> Value {
     let record = match item {
         LogItem::Record(record) => record,
         LogItem::Truncated { from } => return json!({ "void_from": from }),
@@ -120,10 +120,10 @@ fn document(item: &LogItem) -> Value {
         RecordKind::Blank => json!({ "index": index, "term": term, "kind": "blank" }),
         RecordKind::Membership => json!({ "index": index, "term": term, "kind": "membership" }),
         RecordKind::Batch => {
-            let text = |word: &Vec<u8>| String::from_utf8_lossy(word).into_owned();
+            let text = |arg: &Vec<u8>| String::from_utf8_lossy(arg).into_owned();
             let commands = commands(&record.payload);
             let commands: Vec<Vec<String>> =
-                commands.iter().map(|words| words.iter().map(text).collect()).collect();
+                commands.iter().map(|args| args.iter().map(text).collect()).collect();
             let at = time::format(stamp.now_ms);
             json!({ "index": index, "term": term, "kind": "batch", "time": at, "commands": commands })
         }
@@ -134,27 +134,27 @@ fn document(item: &LogItem) -> Value {
 fn commands(mut payload: &[u8]) -> Vec<Vec<Vec<u8>>> {
     let mut commands = Vec::new();
     while let Ok(Some((request, len))) = Reply::parse(payload) {
-        let words = request.items().iter().filter_map(Reply::as_bytes);
-        commands.push(words.map(<[u8]>::to_vec).collect());
+        let args = request.items().iter().filter_map(Reply::as_bytes);
+        commands.push(args.map(<[u8]>::to_vec).collect());
         payload = &payload[len..];
     }
     commands
 }
 
 /// Formats a command as it would be typed, truncating long arguments.
-fn spell(words: &[Vec<u8>]) -> String {
-    let word = |word: &Vec<u8>| {
-        let shown = &word[..word.len().min(WORD_BYTES_MAX)];
+fn format_command(args: &[Vec<u8>]) -> String {
+    let arg = |arg: &Vec<u8>| {
+        let shown = &arg[..arg.len().min(ARG_BYTES_MAX)];
         let is_plain = |byte: &u8| byte.is_ascii_graphic() && !b"\"'\\".contains(byte);
         let text = if !shown.is_empty() && shown.iter().all(is_plain) {
             String::from_utf8_lossy(shown).into_owned()
         } else {
             format!("\"{}\"", shown.escape_ascii())
         };
-        let more = word.len() - shown.len();
+        let more = arg.len() - shown.len();
         if more > 0 { format!("{text}… ({more} more bytes)") } else { text }
     };
-    words.iter().map(word).collect::<Vec<_>>().join(" ")
+    args.iter().map(arg).collect::<Vec<_>>().join(" ")
 }
 
 #[cfg(test)]
@@ -164,7 +164,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_entry_is_a_line_for_each_command() {
+    fn batch_prints_one_line_per_command() {
         let payload =
             b"*2\r\n$3\r\nDEL\r\n$1\r\na\r\n*3\r\n$3\r\nSET\r\n$3\r\na b\r\n$2\r\n\x00'\r\n";
         let record = Record {

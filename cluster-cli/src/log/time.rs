@@ -7,14 +7,14 @@ use quoris_storage::utc::{DAY_MS, parse};
 
 /// A point in time given on the command line, relative or absolute.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Since {
+pub enum TimeSpec {
     /// This many milliseconds before now.
     Ago(u64),
     /// Milliseconds since the Unix epoch.
     At(u64),
 }
 
-impl Since {
+impl TimeSpec {
     /// In milliseconds since the Unix epoch.
     pub fn unix_ms(self, now_ms: u64) -> u64 {
         match self {
@@ -24,7 +24,7 @@ impl Since {
     }
 }
 
-impl FromStr for Since {
+impl FromStr for TimeSpec {
     type Err = String;
 
     /// Accepts `90s`, `15m`, `2h`, `7d`, or a timestamp as printed, whose time of day may be
@@ -53,7 +53,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_printed_can_be_typed() {
+    fn formatted_time_parses_back() {
         let table = [
             (0, "1970-01-01T00:00:00.000Z"),
             (951_782_400_000, "2000-02-29T00:00:00.000Z"),
@@ -64,7 +64,7 @@ mod tests {
         ];
         for (unix_ms, text) in table {
             assert_eq!(format(unix_ms), text);
-            assert_eq!(text.parse(), Ok(Since::At(unix_ms)), "{text}");
+            assert_eq!(text.parse(), Ok(TimeSpec::At(unix_ms)), "{text}");
         }
         for day in 0..150_000 {
             let unix_ms = day * DAY_MS + day;
@@ -73,11 +73,11 @@ mod tests {
     }
 
     #[test]
-    fn the_end_may_be_left_out_and_spans_are_short() {
-        assert_eq!("1970-01-02".parse(), Ok(Since::At(DAY_MS)));
-        assert_eq!("1970-01-02 00:01".parse(), Ok(Since::At(DAY_MS + 60_000)));
-        assert_eq!("90s".parse(), Ok(Since::Ago(90_000)));
-        assert_eq!("2h".parse::<Since>().map(|since| since.unix_ms(7_200_001)), Ok(1));
+    fn partial_timestamps_and_durations_are_parsed() {
+        assert_eq!("1970-01-02".parse(), Ok(TimeSpec::At(DAY_MS)));
+        assert_eq!("1970-01-02 00:01".parse(), Ok(TimeSpec::At(DAY_MS + 60_000)));
+        assert_eq!("90s".parse(), Ok(TimeSpec::Ago(90_000)));
+        assert_eq!("2h".parse::<TimeSpec>().map(|since| since.unix_ms(7_200_001)), Ok(1));
         for text in [
             "",
             "m",
@@ -92,7 +92,7 @@ mod tests {
             "ü",
             "1969-12-31",
         ] {
-            assert!(text.parse::<Since>().is_err(), "{text}");
+            assert!(text.parse::<TimeSpec>().is_err(), "{text}");
         }
     }
 }

@@ -7,25 +7,25 @@ use crate::{
     address::Address,
     client::Client,
     endpoint::Endpoint,
-    failure::Outcome,
+    failure::CliResult,
     naming::{is_id, is_node},
     view::{Member, View},
-    wire::Read,
+    connection::ReplyExt,
 };
 
 pub const COMMAND: [&str; 2] = ["CLUSTER", "DEPARTURES"];
 
 /// A node that is being removed or has been removed.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Leaver {
+pub struct DepartingNode {
     pub id: String,
     pub address: Address,
     /// The ID of its shard.
     pub shard: String,
 }
 
-impl Leaver {
-    pub fn of(member: &Member) -> Self {
+impl DepartingNode {
+    pub fn from_member(member: &Member) -> Self {
         Self { id: member.id.clone(), address: member.address.clone(), shard: member.shard.clone() }
     }
 
@@ -37,7 +37,7 @@ impl Leaver {
 /// One entry of the record.
 #[derive(Clone, Debug)]
 pub struct Departure {
-    pub node: Leaver,
+    pub node: DepartingNode,
     /// The position that its shard had in the view, which determines the letter.
     pub shard_position: usize,
     /// The ID of the node that replaces it; empty if there is none.
@@ -53,7 +53,7 @@ impl Departure {
             text("endpoint").filter(|host| !host.is_empty() && host != "?").or(text("ip"))?;
         let address = Address::new(&host, text("port")?.parse().ok()?);
         Some(Self {
-            node: Leaver { id: text("id")?, address, shard: text("shard")? },
+            node: DepartingNode { id: text("id")?, address, shard: text("shard")? },
             shard_position: text("shard-position")?.parse().ok()?,
             successor: text("successor")?,
             is_raft_member: text("raft-member")? != "0",
@@ -67,7 +67,7 @@ pub struct Departures(pub Vec<Departure>);
 
 impl Departures {
     /// Empty for a cluster of a release that keeps no record.
-    pub async fn fetch(client: &mut Client) -> Outcome<Self> {
+    pub async fn fetch(client: &mut Client) -> CliResult<Self> {
         Ok(client
             .call_if_known(&COMMAND)
             .await?
@@ -81,13 +81,13 @@ impl Departures {
     }
 
     /// The entry for the node with this ID.
-    pub fn of(&self, id: &str) -> Option<&Departure> {
+    pub fn get(&self, id: &str) -> Option<&Departure> {
         self.0.iter().find(|departure| departure.node.id == id)
     }
 
     /// The nodes that are no longer in `view`, newest first.
     pub fn removed<'a>(&'a self, view: &'a View) -> impl Iterator<Item = &'a Departure> {
-        self.0.iter().rev().filter(|departure| view.home_of(&departure.node.id).is_none())
+        self.0.iter().rev().filter(|departure| view.shard_index_of(&departure.node.id).is_none())
     }
 
     /// The node that was removed last under this address or ID.

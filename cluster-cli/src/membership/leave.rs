@@ -4,38 +4,38 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
-use super::departures::{self, Departures, Leaver};
+use super::departures::{self, Departures, DepartingNode};
 use crate::{
-    args::Pace,
+    args::ChangeOptions,
     client::Client,
-    failure::{Failure, Outcome},
+    failure::{Failure, CliResult},
     progress::Progress,
-    survey::{fields, number},
-    wire::Connection,
+    diagnostics::{parse_info, info_number},
+    connection::Connection,
 };
 
-const POLL_EVERY: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Removes the nodes one at a time. The cluster rejects a removal that would cost a shard its
 /// quorum. When this returns, the nodes can be shut down.
 pub async fn forget(
     client: &mut Client,
-    nodes: &[Leaver],
+    nodes: &[DepartingNode],
     timeout: Duration,
-    pace: &Pace,
-) -> Outcome {
-    let mut progress = Progress::new(pace.output.json);
+    options: &ChangeOptions,
+) -> CliResult {
+    let mut progress = Progress::new(options.output.json);
     for node in nodes {
         progress.step(format!("removing {}", node.address));
-        client.part_with(&node.address);
-        ask_to_forget(client, node, timeout).await?;
-        wait_until_out(client, node, timeout).await?;
+        client.exclude_node(&node.address);
+        send_forget(client, node, timeout).await?;
+        wait_until_removed(client, node, timeout).await?;
     }
     progress.finish();
     Ok(())
 }
 
-async fn ask_to_forget(client: &mut Client, node: &Leaver, timeout: Duration) -> Outcome {
+async fn send_forget(client: &mut Client, node: &DepartingNode, timeout: Duration) -> CliResult {
     let deadline = Instant::now() + timeout;
     let mut backoff = crate::retry::backoff();
     loop {
@@ -45,7 +45,7 @@ async fn ask_to_forget(client: &mut Client, node: &Leaver, timeout: Duration) ->
         let reason = failure.to_string();
         if reason.contains("forget myself") {
             // The client reached the departing node itself, under another address.
-            client.ask_another();
+            client.rotate_node();
         } else if !reason.contains("takes part in a migration") {
             // Only a migration that has just been decided is worth waiting for.
             return Err(failure);
@@ -57,10 +57,10 @@ async fn ask_to_forget(client: &mut Client, node: &Leaver, timeout: Duration) ->
     }
 }
 
-async fn wait_until_out(client: &mut Client, node: &Leaver, timeout: Duration) -> Outcome {
+async fn wait_until_removed(client: &mut Client, node: &DepartingNode, timeout: Duration) -> CliResult {
     let deadline = Instant::now() + timeout;
     loop {
-        let reason = match is_out(client, node).await {
+        let reason = match is_fully_removed(client, node).await {
             Ok(true) => return Ok(()),
             Ok(false) => "the remaining nodes may still need its vote".to_owned(),
             Err(failure) => failure.to_string(),
@@ -72,15 +72,15 @@ async fn wait_until_out(client: &mut Client, node: &Leaver, timeout: Duration) -
                 node.address
             )));
         }
-        sleep(POLL_EVERY).await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 
 /// Whether no Raft group needs the node any more. A node that cannot be asked may be dead, but it
 /// may as well be slow or have refused the login, so then the remaining nodes are asked instead.
-async fn is_out(client: &mut Client, node: &Leaver) -> Outcome<bool> {
+async fn is_fully_removed(client: &mut Client, node: &DepartingNode) -> CliResult<bool> {
     let view = client.view().await?;
-    if view.home_of(&node.id).is_some() {
+    if view.shard_index_of(&node.id).is_some() {
         return Ok(false);
     }
     if let Ok(is_released) = is_released(client, node).await {
@@ -97,8 +97,8 @@ async fn is_out(client: &mut Client, node: &Leaver) -> Outcome<bool> {
         outcome = async {
             let mut witness = Connection::open(&witness.endpoint(), client.password()).await?;
             let departures = Departures::read(&witness.call(&departures::COMMAND).await?);
-            let is_removed = witness.view().await?.home_of(&node.id).is_none();
-            Ok(is_removed && departures.of(&node.id).is_some_and(|it| !it.is_raft_member))
+            let is_removed = witness.view().await?.shard_index_of(&node.id).is_none();
+            Ok(is_removed && departures.get(&node.id).is_some_and(|it| !it.is_raft_member))
         }
         .await;
         if matches!(outcome, Ok(true)) {
@@ -108,8 +108,8 @@ async fn is_out(client: &mut Client, node: &Leaver) -> Outcome<bool> {
     outcome
 }
 
-async fn is_released(client: &Client, node: &Leaver) -> Outcome<bool> {
+async fn is_released(client: &Client, node: &DepartingNode) -> CliResult<bool> {
     let mut connection = Connection::open(&node.endpoint(), client.password()).await?;
-    let info = fields(&connection.call(&["CLUSTER", "INFO"]).await?);
-    Ok(number(&info, "cluster_node_released") != Some(0))
+    let info = parse_info(&connection.call(&["CLUSTER", "INFO"]).await?);
+    Ok(info_number(&info, "cluster_node_released") != Some(0))
 }

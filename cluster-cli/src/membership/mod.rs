@@ -8,7 +8,7 @@ mod departures;
 pub mod join;
 mod leave;
 mod replace;
-mod seats;
+mod placement;
 mod shards;
 
 use std::collections::BTreeMap;
@@ -19,79 +19,79 @@ use serde_json::json;
 pub use self::replace::replace_node;
 pub use self::shards::{add_shard, remove_shard};
 use self::{
-    departures::{Departures, Leaver},
-    join::{Home, invite, wait_until_in},
+    departures::{Departures, DepartingNode},
+    join::{JoinTarget, invite, wait_until_joined},
     leave::forget,
-    seats::{Site, crowding, seat},
+    placement::{FailureDomain, colocation_penalty, place_nodes},
 };
 use crate::{
     address::Address,
-    args::{AddNode, Pace, RemoveNode},
+    args::{AddNode, ChangeOptions, RemoveNode},
     client::Client,
     confirm::confirm,
     endpoint::Endpoint,
-    failure::{Failure, Outcome},
-    naming::{Named, is_node, letter},
-    output::{say, tell},
+    failure::{Failure, CliResult},
+    naming::{ResolveName, is_node, shard_letter},
+    output::{print_line, eprint_line},
     progress::Progress,
-    recruit::{JoinState, Recruit, newcomers, while_restarting},
-    survey::fields,
-    table::counted,
+    candidate::{JoinState, NewNode, inspect_joining, while_restarting},
+    diagnostics::parse_info,
+    table::pluralize,
     view::{Member, View},
-    wire::{Connection, Read},
+    connection::{Connection, ReplyExt},
 };
 
 /// Runs `add-node`.
-pub async fn add_node(args: &AddNode) -> Outcome {
-    let pace = &args.pace;
-    let mut client = open(pace).await?;
+pub async fn add_node(args: &AddNode) -> CliResult {
+    let options = &args.pace;
+    let mut client = open(options).await?;
     let view = client.view().await?;
-    let nodes = newcomers(&args.nodes, client.password(), &view).await?;
+    let nodes = inspect_joining(&args.nodes, client.password(), &view).await?;
     // A node that an earlier, interrupted run has invited keeps its shard.
-    let home = |node: &Recruit| view.home_of(&node.id());
-    let seats = if let Some(shard) = &args.shard {
-        let index = view.shard_place(shard)?;
+    let home = |node: &NewNode| view.shard_index_of(&node.id());
+    let placements = if let Some(shard) = &args.shard {
+        let index = view.resolve_shard(shard)?;
         nodes.iter().try_for_each(|node| require_free_for(node, index, &view))?;
         vec![index; nodes.len()]
     } else {
-        let chosen = nodes.iter().zip(choose_seats(&nodes, &view));
+        let chosen = nodes.iter().zip(choose_shards(&nodes, &view));
         chosen.map(|(node, seat)| home(node).unwrap_or(seat)).collect()
     };
     let mut plan = Plan::default();
-    for (node, place) in nodes.iter().zip(&seats) {
-        plan.step(format!("{} joins shard {}", node.address, letter(*place)));
+    for (node, position) in nodes.iter().zip(&placements) {
+        plan.step(format!("{} joins shard {}", node.address, shard_letter(*position)));
     }
-    let joining = nodes.iter().zip(&seats).filter(|(node, _)| home(node).is_none());
+    let joining = nodes.iter().zip(&placements).filter(|(node, _)| home(node).is_none());
     let sizes = sizes_after(&view, &joining.map(|(_, seat)| *seat).collect::<Vec<_>>());
-    if let Some((place, size)) = sizes.iter().find(|(_, size)| *size > SHARD_MEMBERS_MAX) {
+    if let Some((position, size)) = sizes.iter().find(|(_, size)| *size > SHARD_MEMBERS_MAX) {
         return Err(Failure::refused(format!(
             "shard {} would have {size} nodes; at most {SHARD_MEMBERS_MAX} are possible",
-            letter(*place)
+            shard_letter(*position)
         )));
     }
-    plan.notes(&sizes);
-    if !plan.agree(pace)? {
+    plan.note_even_sizes(&sizes);
+    if !plan.confirm(options)? {
         return Ok(());
     }
-    for (node, place) in nodes.iter().zip(&seats) {
-        invite(&mut client, node, Home::Shard(&view.shards[*place].id)).await?;
+    for (node, position) in nodes.iter().zip(&placements) {
+        invite(&mut client, node, JoinTarget::Shard(&view.shards[*position].id)).await?;
     }
-    settle(&mut client, &nodes, args.timeout, pace).await?;
+    wait_unless_detached(&mut client, &nodes, args.timeout, options).await?;
     let (count, how) =
-        (counted(nodes.len() as u64, "node"), if pace.detach { "are joining" } else { "joined" });
-    done(pace, &format!("{count} {how}"));
+        (pluralize(nodes.len() as u64, "node"), if options.detach { "are joining" } else { "joined" });
+    print_done(options, &format!("{count} {how}"));
     Ok(())
 }
 
 /// Runs `remove-node`.
-pub async fn remove_node(args: &RemoveNode) -> Outcome {
-    let pace = &args.pace;
-    let mut client = open(pace).await?;
+pub async fn remove_node(args: &RemoveNode) -> CliResult {
+    let options = &args.pace;
+    let mut client = open(options).await?;
     let view = client.view().await?;
     let departures = Departures::fetch(&mut client).await?;
-    let mut nodes: Vec<Leaver> = Vec::new();
+    let mut nodes: Vec<DepartingNode> = Vec::new();
     for name in &args.nodes {
-        let node = leaver_named(name, &view, &departures)?;
+        let node = resolve_departing(name, &view, &departures)?;
         if !nodes.contains(&node) {
             nodes.push(node);
         }
@@ -99,9 +99,9 @@ pub async fn remove_node(args: &RemoveNode) -> Outcome {
     let mut plan = Plan::default();
     let mut leaving: BTreeMap<usize, usize> = BTreeMap::new();
     for node in &nodes {
-        if let Some(home) = view.home_of(&node.id) {
+        if let Some(home) = view.shard_index_of(&node.id) {
             *leaving.entry(home).or_default() += 1;
-            plan.step(format!("{} leaves shard {} permanently", node.address, letter(home)));
+            plan.step(format!("{} leaves shard {} permanently", node.address, shard_letter(home)));
         } else {
             plan.step(format!("{} has already been removed", node.address));
         }
@@ -111,62 +111,62 @@ pub async fn remove_node(args: &RemoveNode) -> Outcome {
         if count == shard.members.len() && !shard.slots.is_empty() {
             return Err(Failure::refused(format!(
                 "shard {} owns slots and would have no node left; use `cluster-cli remove-shard`",
-                letter(home)
+                shard_letter(home)
             )));
         }
-        plan.notes(&[(home, shard.members.len() - count)]);
+        plan.note_even_sizes(&[(home, shard.members.len() - count)]);
     }
-    if !plan.agree(pace)? {
+    if !plan.confirm(options)? {
         return Ok(());
     }
-    forget(&mut client, &nodes, args.timeout, pace).await?;
-    done(
-        pace,
+    forget(&mut client, &nodes, args.timeout, options).await?;
+    print_done(
+        options,
         &format!(
             "{} removed; stop them, or run CLUSTER RESET to reuse them as empty nodes",
-            counted(nodes.len() as u64, "node")
+            pluralize(nodes.len() as u64, "node")
         ),
     );
     Ok(())
 }
 
 /// The member with this address or ID, or else the node that was last removed under that name.
-fn leaver_named(name: &str, view: &View, departures: &Departures) -> Outcome<Leaver> {
+fn resolve_departing(name: &str, view: &View, departures: &Departures) -> CliResult<DepartingNode> {
     let is_member = view.members().any(|member| is_node(name, &member.address, &member.id));
     match departures.removed_node(name, view) {
         Some(departure) if !is_member => Ok(departure.node.clone()),
-        _ => view.member_named(name).map(Leaver::of),
+        _ => view.resolve_member(name).map(DepartingNode::from_member),
     }
 }
 
 /// Rejects a node that is already a member of a shard other than the one at `position`.
-fn require_free_for(node: &Recruit, place: usize, view: &View) -> Outcome {
-    match view.home_of(&node.id()) {
-        Some(home) if home != place => Err(Failure::refused(format!(
+fn require_free_for(node: &NewNode, position: usize, view: &View) -> CliResult {
+    match view.shard_index_of(&node.id()) {
+        Some(home) if home != position => Err(Failure::refused(format!(
             "{} is a member of shard {} and cannot join shard {}; specify an empty node",
             node.address,
-            letter(home),
-            letter(place)
+            shard_letter(home),
+            shard_letter(position)
         ))),
         _ => Ok(()),
     }
 }
 
 /// Connects through `--node`, even if an earlier run of the command has removed that node.
-async fn open(pace: &Pace) -> Outcome<Client> {
-    let password = pace.access.password.as_deref();
+async fn open(options: &ChangeOptions) -> CliResult<Client> {
+    let password = options.access.password.as_deref();
     let mut seed = while_restarting(async || {
-        Connection::open(&Endpoint::seed(pace.node.address().clone()), password).await
+        Connection::open(&Endpoint::seed(options.node.address().clone()), password).await
     })
     .await?;
-    let info = fields(&seed.call(&["CLUSTER", "INFO"]).await?);
-    if JoinState::of(&info).awaits_join() {
+    let info = parse_info(&seed.call(&["CLUSTER", "INFO"]).await?);
+    if JoinState::from_info(&info).awaits_join() {
         return Err(Failure::refused(format!(
             "{} has not joined a cluster; specify a member with --node",
-            pace.node
+            options.node
         )));
     }
-    let failure = match Client::open(&pace.node, password).await {
+    let failure = match Client::open(&options.node, password).await {
         Err(failure) if failure.is_from_removed_node() => failure,
         outcome => return outcome,
     };
@@ -188,47 +188,47 @@ fn listed_node(line: &str) -> Option<Endpoint> {
 
 /// Chooses a shard for each node: the smallest first, spreading hosts and zones. Nodes that joined
 /// in an earlier run do not count as members, so that a rerun makes the same choice.
-fn choose_seats(nodes: &[Recruit], view: &View) -> Vec<usize> {
+fn choose_shards(nodes: &[NewNode], view: &View) -> Vec<usize> {
     let site =
-        |member: &Member| Site { host: member.address.host.clone(), zone: member.zone.clone() };
+        |member: &Member| FailureDomain { host: member.address.host.clone(), zone: member.zone.clone() };
     let is_old = |member: &&Member| nodes.iter().all(|node| node.id() != member.id);
     let sites = view.shards.iter().map(|shard| shard.members.iter().filter(is_old).map(site));
-    let shards: Vec<Vec<Site>> = sites.map(Iterator::collect).collect();
-    seat(&nodes.iter().map(site_of).collect::<Vec<_>>(), &shards)
+    let shards: Vec<Vec<FailureDomain>> = sites.map(Iterator::collect).collect();
+    place_nodes(&nodes.iter().map(site_of).collect::<Vec<_>>(), &shards)
 }
 
-fn site_of(node: &Recruit) -> Site {
-    Site { host: node.candidate.place.host.clone(), zone: node.zone.clone() }
+fn site_of(node: &NewNode) -> FailureDomain {
+    FailureDomain { host: node.candidate.address.host.clone(), zone: node.zone.clone() }
 }
 
 /// Returns the index and resulting size of each shard that gains nodes.
-fn sizes_after(view: &View, seats: &[usize]) -> Vec<(usize, usize)> {
-    let joining = |place: usize| seats.iter().filter(|seat| **seat == place).count();
-    let places = (0..view.shards.len()).filter(|place| joining(*place) > 0);
-    places.map(|place| (place, view.shards[place].members.len() + joining(place))).collect()
+fn sizes_after(view: &View, placements: &[usize]) -> Vec<(usize, usize)> {
+    let joining = |position: usize| placements.iter().filter(|seat| **seat == position).count();
+    let places = (0..view.shards.len()).filter(|position| joining(*position) > 0);
+    places.map(|position| (position, view.shards[position].members.len() + joining(position))).collect()
 }
 
 /// Waits until the nodes have joined, unless `--detach` is set.
-async fn settle(
+async fn wait_unless_detached(
     client: &mut Client,
-    nodes: &[Recruit],
+    nodes: &[NewNode],
     timeout: std::time::Duration,
-    pace: &Pace,
-) -> Outcome {
-    if pace.detach {
+    options: &ChangeOptions,
+) -> CliResult {
+    if options.detach {
         return Ok(());
     }
-    let mut progress = Progress::new(pace.output.json);
-    let outcome = wait_until_in(client, nodes, timeout, &mut progress).await;
+    let mut progress = Progress::new(options.output.json);
+    let outcome = wait_until_joined(client, nodes, timeout, &mut progress).await;
     progress.finish();
     outcome.map(drop)
 }
 
-fn done(pace: &Pace, text: &str) {
-    if pace.output.json {
-        say(json!({ "done": text }));
+fn print_done(options: &ChangeOptions, text: &str) {
+    if options.output.json {
+        print_line(json!({ "done": text }));
     } else {
-        say(text);
+        print_line(text);
     }
 }
 
@@ -245,9 +245,9 @@ impl Plan {
     }
 
     /// Adds a note for each shard that ends up with an even number of nodes.
-    fn notes(&mut self, sizes: &[(usize, usize)]) {
-        for (place, size) in sizes.iter().filter(|(_, size)| size.is_multiple_of(2)) {
-            let (letter, survives) = (letter(*place), size.saturating_sub(1) / 2);
+    fn note_even_sizes(&mut self, sizes: &[(usize, usize)]) {
+        for (position, size) in sizes.iter().filter(|(_, size)| size.is_multiple_of(2)) {
+            let (letter, survives) = (shard_letter(*position), size.saturating_sub(1) / 2);
             self.notes.push(format!(
                 "shard {letter} then has {size} nodes and survives the loss of {survives}, no \
                  more than with one node fewer"
@@ -256,20 +256,20 @@ impl Plan {
     }
 
     /// Shows the plan and asks for confirmation. Returns `false` for `--dry-run`.
-    fn agree(&self, pace: &Pace) -> Outcome<bool> {
-        if pace.consent.dry_run && pace.output.json {
-            say(json!({ "steps": self.steps, "notes": self.notes }));
+    fn confirm(&self, options: &ChangeOptions) -> CliResult<bool> {
+        if options.consent.dry_run && options.output.json {
+            print_line(json!({ "steps": self.steps, "notes": self.notes }));
             return Ok(false);
         }
         let notes = self.notes.iter().map(|note| format!("note: {note}"));
         let lines: Vec<String> = self.steps.iter().cloned().chain(notes).collect();
-        if pace.consent.dry_run {
-            lines.iter().for_each(say);
+        if options.consent.dry_run {
+            lines.iter().for_each(print_line);
             return Ok(false);
         }
-        if !pace.output.json {
-            lines.iter().for_each(tell);
+        if !options.output.json {
+            lines.iter().for_each(eprint_line);
         }
-        confirm("Proceed?", pace.consent.yes).map(|()| true)
+        confirm("Proceed?", options.consent.yes).map(|()| true)
     }
 }

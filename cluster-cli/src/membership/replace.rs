@@ -6,85 +6,85 @@
 use quoris_topology::SHARD_MEMBERS_MAX;
 
 use super::{
-    Departures, Home, Leaver, Plan, done, forget, invite, leaver_named, open, require_free_for,
-    settle,
+    Departures, JoinTarget, DepartingNode, Plan, print_done, forget, invite, resolve_departing, open, require_free_for,
+    wait_unless_detached,
 };
 use crate::{
     args::ReplaceNode,
     client::Client,
-    failure::{Failure, Outcome},
-    naming::{is_node, letter},
-    recruit::{Recruit, newcomers},
+    failure::{Failure, CliResult},
+    naming::{is_node, shard_letter},
+    candidate::{NewNode, inspect_joining},
     view::View,
 };
 
 /// NEW joins before OLD is removed, so that the shard never shrinks. Only in a shard of the maximum
 /// size is OLD removed first.
-pub async fn replace_node(args: &ReplaceNode) -> Outcome {
-    let (pace, timeout) = (&args.pace, args.timeout);
-    let mut client = open(pace).await?;
+pub async fn replace_node(args: &ReplaceNode) -> CliResult {
+    let (options, timeout) = (&args.pace, args.timeout);
+    let mut client = open(options).await?;
     let view = client.view().await?;
     let departures = Departures::fetch(&mut client).await?;
-    let nodes = newcomers(std::slice::from_ref(&args.new), client.password(), &view).await?;
+    let nodes = inspect_joining(std::slice::from_ref(&args.new), client.password(), &view).await?;
     let new = &nodes[0];
     let (old, home) = validate(&args.old, new, &view, &departures)?;
     let shard = &view.shards[home];
-    let is_old_member = view.home_of(&old.id).is_some();
-    let is_new_member = view.home_of(&new.id()).is_some();
+    let is_old_member = view.shard_index_of(&old.id).is_some();
+    let is_new_member = view.shard_index_of(&new.id()).is_some();
     if !is_new_member {
-        require_source(&mut client, home, &view).await?;
+        require_quorum(&mut client, home, &view).await?;
     }
     let is_full = shard.members.len() >= SHARD_MEMBERS_MAX && !is_new_member;
     if is_full && !is_old_member {
-        return Err(Failure::refused(format!("shard {} already has the maximum number of nodes", letter(home))));
+        return Err(Failure::refused(format!("shard {} already has the maximum number of nodes", shard_letter(home))));
     }
     let mut plan = Plan::default();
-    plan.step(format!("{} joins shard {} and catches up", args.new, letter(home)));
+    plan.step(format!("{} joins shard {} and catches up", args.new, shard_letter(home)));
     plan.step(format!("{} leaves it permanently", old.address));
     if is_full {
         plan.notes.push(format!("the shard has the maximum number of nodes, so {} leaves first", old.address));
     }
-    if !plan.agree(pace)? {
+    if !plan.confirm(options)? {
         return Ok(());
     }
 
     client.call_if_known(&["CLUSTER", "SUCCESSOR", &old.id, &new.id()]).await?;
     let leaving = std::slice::from_ref(&old);
     if is_full {
-        forget(&mut client, leaving, timeout, pace).await?;
+        forget(&mut client, leaving, timeout, options).await?;
     }
-    invite(&mut client, new, Home::Shard(&shard.id)).await?;
+    invite(&mut client, new, JoinTarget::Shard(&shard.id)).await?;
     // If NEW has the address of OLD, then OLD is gone and has no vote to keep in the meantime.
     let keeps_old = is_old_member && !is_full && old.address != new.address;
-    if keeps_old && pace.detach {
+    if keeps_old && options.detach {
         let rest = "once it has caught up, run the command again without --detach to remove the old node";
-        done(pace, &format!("{} is joining; {rest}", args.new));
+        print_done(options, &format!("{} is joining; {rest}", args.new));
         return Ok(());
     }
     if keeps_old {
-        settle(&mut client, &nodes, timeout, pace).await?;
+        wait_unless_detached(&mut client, &nodes, timeout, options).await?;
     }
-    forget(&mut client, leaving, timeout, pace).await?;
-    settle(&mut client, &nodes, timeout, pace).await?;
-    let how = if pace.detach { "is replacing" } else { "has replaced" };
-    done(pace, &format!("{} {how} {}", args.new, old.address));
+    forget(&mut client, leaving, timeout, options).await?;
+    wait_unless_detached(&mut client, &nodes, timeout, options).await?;
+    let how = if options.detach { "is replacing" } else { "has replaced" };
+    print_done(options, &format!("{} {how} {}", args.new, old.address));
     Ok(())
 }
 
 /// Returns the node that `name` stands for and the position of its shard, if `new` can replace it.
 fn validate(
     name: &str,
-    new: &Recruit,
+    new: &NewNode,
     view: &View,
     departures: &Departures,
-) -> Outcome<(Leaver, usize)> {
+) -> CliResult<(DepartingNode, usize)> {
     let new_id = new.id();
     let resumed = departures.0.iter().rev().find(|departure| {
         departure.successor == new_id && is_node(name, &departure.node.address, &departure.node.id)
     });
     let old = match resumed {
         Some(departure) => departure.node.clone(),
-        None => leaver_named(name, view, departures)?,
+        None => resolve_departing(name, view, departures)?,
     };
     let home =
         view.shards.iter().position(|shard| shard.id == old.shard).ok_or_else(|| {
@@ -94,17 +94,17 @@ fn validate(
     if resumed.is_some() {
         return Ok((old, home));
     }
-    if view.home_of(&new_id).is_some() {
+    if view.shard_index_of(&new_id).is_some() {
         return Err(Failure::refused(format!(
             "{} is already a member of shard {}; specify an empty node, or use `cluster-cli \
              remove-node`",
             new.address,
-            letter(home)
+            shard_letter(home)
         )));
     }
-    let successor = departures.of(&old.id).map(|departure| departure.successor.as_str());
-    let is_replaced = successor.is_some_and(|id| id.is_empty() || view.home_of(id).is_some());
-    if view.home_of(&old.id).is_none() && is_replaced {
+    let successor = departures.get(&old.id).map(|departure| departure.successor.as_str());
+    let is_replaced = successor.is_some_and(|id| id.is_empty() || view.shard_index_of(id).is_some());
+    if view.shard_index_of(&old.id).is_none() && is_replaced {
         return Err(Failure::refused(format!(
             "{name} has already left the cluster; use `cluster-cli add-node`"
         )));
@@ -113,15 +113,15 @@ fn validate(
 }
 
 /// Refuses a shard that cannot admit a node, because most of its members are down.
-async fn require_source(client: &mut Client, home: usize, view: &View) -> Outcome {
-    let survey = client.survey().await?;
+async fn require_quorum(client: &mut Client, home: usize, view: &View) -> CliResult {
+    let status = client.cluster_status().await?;
     let members = &view.shards[home].members;
-    let reports: Vec<_> = members.iter().filter_map(|member| survey.report(&member.id)).collect();
+    let reports: Vec<_> = members.iter().filter_map(|member| status.report(&member.id)).collect();
     // Members that have been down for long no longer vote, so the rest may still have a quorum.
     let has_leader = reports.len() > 1
         && reports
             .iter()
-            .any(|it| it.general.get("quoris_role").is_some_and(|role| role == "leader"));
+            .any(|it| it.server_info.get("quoris_role").is_some_and(|role| role == "leader"));
     if reports.len() * 2 > members.len() || has_leader {
         return Ok(());
     }
@@ -130,6 +130,6 @@ async fn require_source(client: &mut Client, home: usize, view: &View) -> Outcom
          node; see `cluster-cli doctor`",
         reports.len(),
         members.len(),
-        letter(home)
+        shard_letter(home)
     )))
 }

@@ -8,68 +8,68 @@
 //! An unreachable node is waited for. Its data counts as lost only when an empty node responds at
 //! its address.
 
-mod scene;
+mod reconcile;
 
 use std::time::Duration;
 
 use futures::future::join_all;
 use tokio::time::{Instant, sleep};
 
-use self::scene::{Holder, Seat, Step, is_meant, next_step};
+use self::reconcile::{NodeState, ObservedNode, Step, is_desired, next_step};
 use crate::{
     address::Address,
     args::{
-        Access, AddNode, AddShard, Consent, Measure, Operate, Output, Pace, Rebalance, RemoveNode,
+        AuthOptions, AddNode, AddShard, ConfirmOptions, BalanceMetric, Operate, Output, ChangeOptions, Rebalance, RemoveNode,
         RemoveShard, ReplaceNode,
     },
     check::require_healthy,
     client::Client,
     create,
     endpoint::Endpoint,
-    failure::{Code, Failure, Outcome},
+    failure::{Code, Failure, CliResult},
     membership,
-    output::tell,
+    output::eprint_line,
     progress::Progress,
-    recruit::{self, Recruit},
+    candidate::{self, NewNode},
     reshard,
-    stop::Stop,
-    survey,
+    stop::ShutdownSignals,
+    diagnostics,
     view::View,
-    wire::Connection,
+    connection::Connection,
 };
 
 /// The timeouts for a step that transfers no data and for one that does.
-const STEP_WITHIN: Duration = Duration::from_mins(1);
-const COPY_WITHIN: Duration = Duration::from_hours(1);
+const STEP_TIMEOUT: Duration = Duration::from_mins(1);
+const CATCH_UP_TIMEOUT: Duration = Duration::from_hours(1);
 /// How long `--once` retries a failing step.
-const PATIENCE: Duration = Duration::from_mins(2);
+const RETRY_TIMEOUT: Duration = Duration::from_mins(2);
 /// How long `--once` waits for a cluster that needs no step to become healthy, as after an election.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Runs the command.
-pub async fn run(args: &Operate) -> Outcome {
-    let copies = args.replicas + 1;
-    if !matches!(copies, 1 | 3 | 5) || !args.nodes.len().is_multiple_of(copies) {
+pub async fn run(args: &Operate) -> CliResult {
+    let shard_size = args.replicas + 1;
+    if !matches!(shard_size, 1 | 3 | 5) || !args.nodes.len().is_multiple_of(shard_size) {
         return Err(Failure::refused(format!(
-            "{} nodes cannot be split into shards of {copies}; the shard size must be 1, 3 or \
+            "{} nodes cannot be split into shards of {shard_size}; the shard size must be 1, 3 or \
              5 and divide the node count",
             args.nodes.len()
         )));
     }
-    let mut stop = Stop::listen()?;
-    let operator = Operator { args, copies, resets: true };
+    let mut stop = ShutdownSignals::listen()?;
+    let controller = Controller { args, shard_size, resets_removed: true };
     tokio::select! {
-        outcome = operator.run() => outcome,
+        outcome = controller.run() => outcome,
         () = stop.wait() => Ok(()),
     }
 }
 
-struct Operator<'a> {
+struct Controller<'a> {
     args: &'a Operate,
-    copies: usize,
+    shard_size: usize,
     /// Whether removed nodes are reset and reused. That applies to nodes removed before the
     /// controller started or by the controller itself, but not to those that an operator removes.
-    resets: bool,
+    resets_removed: bool,
 }
 
 /// Why a round took no step.
@@ -82,41 +82,41 @@ enum Idle {
     Blocked(String),
 }
 
-impl Operator<'_> {
-    async fn run(mut self) -> Outcome {
+impl Controller<'_> {
+    async fn run(mut self) -> CliResult {
         if self.args.once {
             return self.run_once().await;
         }
-        let mut said = String::new();
+        let mut last_message = String::new();
         loop {
-            let text = match self.turn().await {
+            let text = match self.reconcile().await {
                 Ok(None) => {
-                    said.clear();
+                    last_message.clear();
                     continue;
                 }
                 Ok(Some(Idle::Done(text) | Idle::Blocked(text))) => text,
                 Ok(Some(Idle::Unhealthy(failure))) | Err(failure) => failure.to_string(),
             };
-            if text != said {
-                tell(&text);
-                said = text;
+            if text != last_message {
+                eprint_line(&text);
+                last_message = text;
             }
             sleep(self.args.every).await;
         }
     }
 
-    async fn run_once(&mut self) -> Outcome {
-        let mut deadline = Instant::now() + PATIENCE;
+    async fn run_once(&mut self) -> CliResult {
+        let mut deadline = Instant::now() + RETRY_TIMEOUT;
         let mut backoff = crate::retry::backoff();
         let mut reported = String::new();
         let mut settled = Instant::now() + SETTLE_TIMEOUT;
         loop {
-            match self.turn().await {
+            match self.reconcile().await {
                 Ok(None) => {
-                    (deadline, settled) = (Instant::now() + PATIENCE, Instant::now() + STEP_WITHIN);
+                    (deadline, settled) = (Instant::now() + RETRY_TIMEOUT, Instant::now() + STEP_TIMEOUT);
                 }
                 Ok(Some(Idle::Done(text))) => {
-                    tell(text);
+                    eprint_line(text);
                     return Ok(());
                 }
                 Ok(Some(Idle::Blocked(text))) => return Err(Failure::unfinished(text)),
@@ -127,7 +127,7 @@ impl Operator<'_> {
                 Ok(Some(Idle::Unhealthy(failure))) | Err(failure) => {
                     let text = format!("retrying: {failure}");
                     if text != reported {
-                        tell(&text);
+                        eprint_line(&text);
                         reported = text;
                     }
                     sleep(backoff.next_delay()).await;
@@ -137,30 +137,30 @@ impl Operator<'_> {
     }
 
     /// Runs one round. Returns `None` if it took a step, and otherwise the reason for being idle.
-    async fn turn(&mut self) -> Outcome<Option<Idle>> {
+    async fn reconcile(&mut self) -> CliResult<Option<Idle>> {
         // Nodes come and go at these addresses, so an identity holds for one step only.
         let nodes: Vec<Endpoint> = self.args.nodes.iter().cloned().map(Endpoint::seed).collect();
         let password = self.args.access.password.as_deref();
-        let (seats, view) = look(&nodes, password).await?;
-        if let Some(conflict) = cluster_conflict(&seats, &nodes) {
+        let (observed, view) = observe(&nodes, password).await?;
+        if let Some(conflict) = cluster_conflict(&observed, &nodes) {
             return Ok(Some(Idle::Blocked(conflict)));
         }
-        let entrance = entrance(&seats, &nodes);
-        let waiting = match next_step(&seats, view.as_ref(), self.copies, self.resets) {
-            Step::Rest => None,
+        let contact = contact_node(&observed, &nodes);
+        let waiting = match next_step(&observed, view.as_ref(), self.shard_size, self.resets_removed) {
+            Step::Done => None,
             Step::Wait(reason) => Some(format!("waiting: {reason}")),
             step => {
-                self.resets |= matches!(step, Step::RemoveShard(_));
-                take(step, entrance, &nodes, self.args).await?;
+                self.resets_removed |= matches!(step, Step::RemoveShard(_));
+                execute(step, contact, &nodes, self.args).await?;
                 return Ok(None);
             }
         };
-        self.resets &= waiting.is_some() && view.is_none();
+        self.resets_removed &= waiting.is_some() && view.is_none();
         let has_only_intended_members =
-            view.is_some_and(|view| view.members().all(|member| is_meant(member, &seats)));
+            view.is_some_and(|view| view.members().all(|member| is_desired(member, &observed)));
         let idle = match waiting {
             Some(reason) if !has_only_intended_members => Idle::Blocked(reason),
-            waiting => match require_healthy(&survey::take(entrance, password).await?) {
+            waiting => match require_healthy(&diagnostics::collect(contact, password).await?) {
                 Ok(()) => Idle::Done(waiting.unwrap_or("the cluster is in the desired state".into())),
                 Err(problems) => {
                     let waiting = waiting.map_or_else(String::new, |reason| format!("; {reason}"));
@@ -174,8 +174,8 @@ impl Operator<'_> {
 }
 
 /// Names two nodes that belong to different clusters. Any step could then change the wrong cluster.
-fn cluster_conflict(seats: &[Seat], nodes: &[Endpoint]) -> Option<String> {
-    let members = nodes.iter().zip(seats).filter(|(_, it)| matches!(it.holder, Holder::Member(_)));
+fn cluster_conflict(observed: &[ObservedNode], nodes: &[Endpoint]) -> Option<String> {
+    let members = nodes.iter().zip(observed).filter(|(_, it)| matches!(it.state, NodeState::Member(_)));
     let mut members = members.map(|(node, _)| node);
     let first = members.next()?;
     let other = members.find(|node| node.seed_cluster() != first.seed_cluster())?;
@@ -185,72 +185,72 @@ fn cluster_conflict(seats: &[Seat], nodes: &[Endpoint]) -> Option<String> {
 }
 
 /// Returns the first node that is a cluster member.
-fn entrance<'a>(seats: &[Seat], nodes: &'a [Endpoint]) -> &'a Endpoint {
-    let member = seats.iter().position(|seat| matches!(seat.holder, Holder::Member(_)));
+fn contact_node<'a>(observed: &[ObservedNode], nodes: &'a [Endpoint]) -> &'a Endpoint {
+    let member = observed.iter().position(|entry| matches!(entry.state, NodeState::Member(_)));
     &nodes[member.unwrap_or(0)]
 }
 
 /// Inspects every address, and fetches the view of the first member's cluster.
-async fn look(nodes: &[Endpoint], password: Option<&str>) -> Outcome<(Vec<Seat>, Option<View>)> {
-    let holders = join_all(nodes.iter().map(|node| hold(node, password))).await;
-    let mut seats = Vec::new();
-    for (node, holder) in nodes.iter().zip(holders) {
-        seats.push(Seat { address: node.address().clone(), holder: holder? });
+async fn observe(nodes: &[Endpoint], password: Option<&str>) -> CliResult<(Vec<ObservedNode>, Option<View>)> {
+    let states = join_all(nodes.iter().map(|node| observe_node(node, password))).await;
+    let mut observed = Vec::new();
+    for (node, state) in nodes.iter().zip(states) {
+        observed.push(ObservedNode { address: node.address().clone(), state: state? });
     }
-    if let ([seat], [node]) = (&mut seats[..], nodes)
-        && matches!(seat.holder, Holder::Empty(_))
-        && !recruit::ask(node, password).await?.awaits_join()
+    if let ([entry], [node]) = (&mut observed[..], nodes)
+        && matches!(entry.state, NodeState::Empty(_))
+        && !candidate::inspect_node(node, password).await?.awaits_join()
     {
         // A single standalone node already serves, so there is nothing to form.
-        seat.holder = Holder::Stranger;
+        entry.state = NodeState::Standalone;
     }
-    if !seats.iter().any(|seat| matches!(seat.holder, Holder::Member(_))) {
-        return Ok((seats, None));
+    if !observed.iter().any(|entry| matches!(entry.state, NodeState::Member(_))) {
+        return Ok((observed, None));
     }
-    let view = Client::open(entrance(&seats, nodes), password).await?.view().await?;
-    Ok((seats, Some(view)))
+    let view = Client::open(contact_node(&observed, nodes), password).await?.view().await?;
+    Ok((observed, Some(view)))
 }
 
-async fn hold(node: &Endpoint, password: Option<&str>) -> Outcome<Holder> {
-    let failure = match recruit::ask(node, password).await {
-        Ok(found) => return Ok(holder(&found)),
+async fn observe_node(node: &Endpoint, password: Option<&str>) -> CliResult<NodeState> {
+    let failure = match candidate::inspect_node(node, password).await {
+        Ok(found) => return Ok(classify(&found)),
         Err(failure) => failure,
     };
     if was_removed(node, password).await {
-        Ok(Holder::Removed)
+        Ok(NodeState::Removed)
     } else if failure.code == Code::Refused {
         Err(failure)
     } else {
-        Ok(Holder::Nobody(failure.to_string()))
+        Ok(NodeState::Unreachable(failure.to_string()))
     }
 }
 
-fn holder(found: &Recruit) -> Holder {
+fn classify(found: &NewNode) -> NodeState {
     let id = found.candidate.id.to_string();
     if found.has_joined() {
-        Holder::Member(id)
+        NodeState::Member(id)
     } else if found.is_empty() {
-        Holder::Empty(id)
+        NodeState::Empty(id)
     } else {
-        Holder::Stranger
+        NodeState::Standalone
     }
 }
 
 async fn was_removed(node: &Endpoint, password: Option<&str>) -> bool {
     let Ok(mut connection) = Connection::open(node, password).await else { return false };
-    let said = connection.call(&["CLUSTER", "SHARDS"]).await;
-    said.is_err_and(|failure| failure.is_from_removed_node())
+    let last_message = connection.call(&["CLUSTER", "SHARDS"]).await;
+    last_message.is_err_and(|failure| failure.is_from_removed_node())
 }
 
 /// Resets a removed node and waits until it is back as an empty node.
-async fn begin_anew(node: &Endpoint, password: Option<&str>) -> Outcome {
+async fn reset_node(node: &Endpoint, password: Option<&str>) -> CliResult {
     let mut connection = Connection::open(node, password).await?;
-    connection.call_patiently(&["CLUSTER", "RESET"], STEP_WITHIN).await?;
-    let deadline = Instant::now() + STEP_WITHIN;
+    connection.call_with_timeout(&["CLUSTER", "RESET"], STEP_TIMEOUT).await?;
+    let deadline = Instant::now() + STEP_TIMEOUT;
     let mut backoff = crate::retry::backoff();
     while !matches!(
-        hold(&Endpoint::seed(node.address().clone()), password).await,
-        Ok(Holder::Empty(_))
+        observe_node(&Endpoint::seed(node.address().clone()), password).await,
+        Ok(NodeState::Empty(_))
     ) {
         if Instant::now() >= deadline {
             return Err(Failure::unfinished(format!("{node} did not come back after CLUSTER RESET; see its log")));
@@ -261,22 +261,22 @@ async fn begin_anew(node: &Endpoint, password: Option<&str>) -> Outcome {
 }
 
 /// Executes a step by running the corresponding subcommand.
-async fn take(step: Step, node: &Endpoint, inspected: &[Endpoint], args: &Operate) -> Outcome {
+async fn execute(step: Step, node: &Endpoint, inspected: &[Endpoint], args: &Operate) -> CliResult {
     let endpoint = |address: &Address| {
         let found = inspected.iter().find(|node| node.address() == address);
         found.expect("a step names only inspected nodes").clone()
     };
     let endpoints = |addresses: &[Address]| addresses.iter().map(endpoint).collect::<Vec<_>>();
-    let access = || Access { password: args.access.password.clone() };
-    let consent = || Consent { yes: true, dry_run: false };
-    let pace = || Pace {
+    let access = || AuthOptions { password: args.access.password.clone() };
+    let consent = || ConfirmOptions { yes: true, dry_run: false };
+    let options = || ChangeOptions {
         node: node.clone(),
         consent: consent(),
         detach: false,
         access: access(),
         output: Output { json: false },
     };
-    let (timeout, copied) = (STEP_WITHIN, COPY_WITHIN);
+    let (timeout, catch_up_timeout) = (STEP_TIMEOUT, CATCH_UP_TIMEOUT);
     match step {
         Step::Form(nodes) => {
             let (password, mut progress) = (args.access.password.as_deref(), Progress::new(false));
@@ -284,7 +284,7 @@ async fn take(step: Step, node: &Endpoint, inspected: &[Endpoint], args: &Operat
                 &endpoints(&nodes),
                 args.replicas,
                 password,
-                STEP_WITHIN,
+                STEP_TIMEOUT,
                 &mut progress,
             )
             .await;
@@ -292,33 +292,33 @@ async fn take(step: Step, node: &Endpoint, inspected: &[Endpoint], args: &Operat
             formed.map(drop)
         }
         Step::Reset(node) => {
-            tell(format_args!("{node} was removed from its cluster; resetting it"));
-            begin_anew(&endpoint(&node), args.access.password.as_deref()).await
+            eprint_line(format_args!("{node} was removed from its cluster; resetting it"));
+            reset_node(&endpoint(&node), args.access.password.as_deref()).await
         }
         Step::Replace(old, new) => {
             let new = endpoint(&new);
-            membership::replace_node(&ReplaceNode { old, new, timeout: copied, pace: pace() }).await
+            membership::replace_node(&ReplaceNode { old, new, timeout: catch_up_timeout, pace: options() }).await
         }
         Step::Join(nodes) => {
-            let (nodes, pace) = (endpoints(&nodes), pace());
-            membership::add_node(&AddNode { nodes, shard: None, timeout: copied, pace }).await
+            let (nodes, options) = (endpoints(&nodes), options());
+            membership::add_node(&AddNode { nodes, shard: None, timeout: catch_up_timeout, pace: options }).await
         }
         Step::AddShard(nodes) => {
-            let (nodes, pace) = (endpoints(&nodes), pace());
-            membership::add_shard(&AddShard { nodes, empty: false, timeout, pace }).await
+            let (nodes, options) = (endpoints(&nodes), options());
+            membership::add_shard(&AddShard { nodes, empty: false, timeout, pace: options }).await
         }
         Step::RemoveShard(shard) => {
-            membership::remove_shard(&RemoveShard { shard, timeout, pace: pace() }).await
+            membership::remove_shard(&RemoveShard { shard, timeout, pace: options() }).await
         }
         Step::Remove(node) => {
-            let pace = pace();
-            membership::remove_node(&RemoveNode { nodes: vec![node], timeout, pace }).await
+            let options = options();
+            membership::remove_node(&RemoveNode { nodes: vec![node], timeout, pace: options }).await
         }
-        Step::Share => {
-            let (by, weights, threshold) = (Measure::Slots, Vec::new(), 0.0);
+        Step::Rebalance => {
+            let (by, weights, threshold) = (BalanceMetric::Slots, Vec::new(), 0.0);
             let during = Duration::ZERO;
-            reshard::rebalance(&Rebalance { by, weights, threshold, during, pace: pace() }).await
+            reshard::rebalance(&Rebalance { by, weights, threshold, during, pace: options() }).await
         }
-        Step::Wait(_) | Step::Rest => Ok(()),
+        Step::Wait(_) | Step::Done => Ok(()),
     }
 }

@@ -60,14 +60,14 @@ pub fn rebalance(owners: &Owners, weights: &[f64], costs: &Costs, tolerance: f64
         Costs::Even => 0,
         Costs::Measured(_) => slack(*share) / weights.len() as i64,
     };
-    Exchange {
+    Planner {
         owners: owners.clone(),
         costs,
         excess: loads.iter().zip(&shares).map(|(load, share)| load - share).collect(),
         spare: shares.iter().map(spare).collect(),
         is_leaving: weights.iter().map(|weight| *weight == 0.0).collect(),
     }
-    .settle()
+    .plan()
 }
 
 /// Plans moving `count` slots to shard `to`, taken from the shards `from` in proportion to their
@@ -80,18 +80,18 @@ pub fn take(
     count: u16,
 ) -> Vec<Move> {
     let loads = loads(owners, shard_count, &Costs::Even);
-    let held = |place| if from.contains(&place) { loads[place] as f64 } else { 0.0 };
+    let held = |index| if from.contains(&index) { loads[index] as f64 } else { 0.0 };
     let weights: Vec<f64> = (0..shard_count).map(held).collect();
     let mut excess = apportion(count.into(), &weights, &loads);
     excess[to] = -i64::from(count);
-    Exchange {
+    Planner {
         owners: owners.clone(),
         costs: &Costs::Even,
         excess,
         spare: vec![0; shard_count],
         is_leaving: vec![false; shard_count],
     }
-    .settle()
+    .plan()
 }
 
 /// Plans moving exactly these slots to shard `to`. Skips slots that it owns and unowned ones.
@@ -121,19 +121,19 @@ fn apportion(total: i64, weights: &[f64], loads: &[i64]) -> Vec<i64> {
     let sum: f64 = weights.iter().sum();
     let exact: Vec<f64> = weights.iter().map(|weight| total as f64 * weight / sum).collect();
     let mut shares: Vec<i64> = exact.iter().map(|share| share.floor() as i64).collect();
-    let mut order: Vec<usize> = (0..weights.len()).filter(|place| weights[*place] > 0.0).collect();
+    let mut order: Vec<usize> = (0..weights.len()).filter(|index| weights[*index] > 0.0).collect();
     order.sort_by(|one, other| {
-        let remainder = |place: usize| exact[place].fract();
+        let remainder = |index: usize| exact[index].fract();
         remainder(*other).total_cmp(&remainder(*one)).then(loads[*other].cmp(&loads[*one]))
     });
     let left_over = total - shares.iter().sum::<i64>();
-    for place in order.iter().cycle().take(left_over.max(0) as usize) {
-        shares[*place] += 1;
+    for index in order.iter().cycle().take(left_over.max(0) as usize) {
+        shares[*index] += 1;
     }
     shares
 }
 
-struct Exchange<'a> {
+struct Planner<'a> {
     owners: Owners,
     costs: &'a Costs,
     /// Each shard's load above its share; negative for a deficit.
@@ -144,11 +144,11 @@ struct Exchange<'a> {
     is_leaving: Vec<bool>,
 }
 
-impl Exchange<'_> {
-    fn settle(mut self) -> Vec<Move> {
+impl Planner<'_> {
+    fn plan(mut self) -> Vec<Move> {
         let before = self.owners.clone();
         for from in 0..self.excess.len() {
-            for slot in self.offers_of(from) {
+            for slot in self.candidate_slots(from) {
                 let (cost, is_leaving) = (self.costs.of(slot), self.is_leaving[from]);
                 if !is_leaving && self.excess[from] <= self.spare[from] {
                     break;
@@ -156,7 +156,7 @@ impl Exchange<'_> {
                 if !is_leaving && cost > self.excess[from] + self.spare[from] {
                     continue;
                 }
-                if let Some(to) = self.receiver_of(slot, is_leaving) {
+                if let Some(to) = self.target_for(slot, is_leaving) {
                     self.owners[usize::from(slot)] = Some(to);
                     self.excess[from] -= cost;
                     self.excess[to] += cost;
@@ -167,7 +167,7 @@ impl Exchange<'_> {
     }
 
     /// Returns a shard's slots in the order in which they should be migrated.
-    fn offers_of(&self, from: usize) -> Vec<u16> {
+    fn candidate_slots(&self, from: usize) -> Vec<u16> {
         if !self.is_leaving[from] && self.excess[from] <= self.spare[from] {
             return Vec::new();
         }
@@ -189,19 +189,19 @@ impl Exchange<'_> {
 
     /// Picks the target for a slot: the owner of an adjacent slot if it has room, or else the shard
     /// with the largest deficit.
-    fn receiver_of(&self, slot: u16, must_go: bool) -> Option<usize> {
+    fn target_for(&self, slot: u16, must_go: bool) -> Option<usize> {
         let cost = self.costs.of(slot);
-        let has_room = |place: &usize| {
-            !self.is_leaving[*place] && self.excess[*place] + cost <= self.spare[*place]
+        let has_room = |index: &usize| {
+            !self.is_leaving[*index] && self.excess[*index] + cost <= self.spare[*index]
         };
-        let neighbours = [slot.checked_sub(1), slot.checked_add(1)].into_iter().flatten();
-        let neighbours = neighbours.filter_map(|slot| *self.owners.get(usize::from(slot))?);
-        if let Some(neighbour) = neighbours.into_iter().find(has_room) {
-            return Some(neighbour);
+        let neighbors = [slot.checked_sub(1), slot.checked_add(1)].into_iter().flatten();
+        let neighbors = neighbors.filter_map(|slot| *self.owners.get(usize::from(slot))?);
+        if let Some(neighbor) = neighbors.into_iter().find(has_room) {
+            return Some(neighbor);
         }
-        let staying = (0..self.excess.len()).filter(|place| !self.is_leaving[*place]);
-        let neediest = staying.min_by_key(|place| self.excess[*place]);
-        neediest.filter(|place| must_go || has_room(place))
+        let staying = (0..self.excess.len()).filter(|index| !self.is_leaving[*index]);
+        let neediest = staying.min_by_key(|index| self.excess[*index]);
+        neediest.filter(|index| must_go || has_room(index))
     }
 }
 

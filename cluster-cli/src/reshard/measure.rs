@@ -8,11 +8,11 @@ use tokio::time::sleep;
 
 use super::balance::Costs;
 use crate::{
-    args::Measure,
+    args::BalanceMetric,
     endpoint::Endpoint,
-    failure::{Failure, Outcome},
+    failure::{Failure, CliResult},
     view::{SLOT_COUNT, Shard, View},
-    wire::{Connection, PATIENCE, Read, is_unknown, refusal},
+    connection::{Connection, DEFAULT_TIMEOUT, ReplyExt, is_unknown_command, reply_error},
 };
 
 const ALL_SLOTS: [&str; 5] = ["CLUSTER", "SLOT-STATS", "SLOTSRANGE", "0", "16383"];
@@ -21,37 +21,37 @@ const ALL_SLOTS: [&str; 5] = ["CLUSTER", "SLOT-STATS", "SLOTSRANGE", "0", "16383
 pub async fn costs(
     view: &View,
     password: Option<&str>,
-    measure: Measure,
+    measure: BalanceMetric,
     during: Duration,
-) -> Outcome<Costs> {
+) -> CliResult<Costs> {
     let field = match measure {
-        Measure::Slots => return Ok(Costs::Even),
-        Measure::Keys => "key-count",
-        Measure::Bytes => "memory-bytes",
-        Measure::Load => "cpu-usec",
+        BalanceMetric::Slots => return Ok(Costs::Even),
+        BalanceMetric::Keys => "key-count",
+        BalanceMetric::Bytes => "memory-bytes",
+        BalanceMetric::Load => "cpu-usec",
     };
-    let before = numbers(view, password, field).await?;
-    if measure != Measure::Load {
+    let before = slot_stats(view, password, field).await?;
+    if measure != BalanceMetric::Load {
         return Ok(Costs::measured(before));
     }
     sleep(during).await;
-    let after = numbers(view, password, field).await?;
+    let after = slot_stats(view, password, field).await?;
     let spent = after.iter().zip(&before).map(|(after, before)| after.saturating_sub(*before));
     Ok(Costs::measured(spent.collect()))
 }
 
 /// Returns one `CLUSTER SLOT-STATS` field for every slot, from its shard's leader.
-async fn numbers(view: &View, password: Option<&str>, field: &str) -> Outcome<Vec<u64>> {
+async fn slot_stats(view: &View, password: Option<&str>, field: &str) -> CliResult<Vec<u64>> {
     let owners = view.shards.iter().filter(|shard| !shard.slots.is_empty());
-    let asked = owners.map(async |shard| -> Outcome<_> {
+    let queries = owners.map(async |shard| -> CliResult<_> {
         let leader = shard.leader().ok_or_else(|| {
             Failure::refused("a shard has no leader; see `cluster-cli doctor`")
         })?;
-        Ok((shard, ask(&leader.endpoint(), password, shard, field).await?))
+        Ok((shard, query_leader(&leader.endpoint(), password, shard, field).await?))
     });
     let mut numbers = vec![0; SLOT_COUNT];
-    for (shard, told) in try_join_all(asked).await? {
-        for (slot, number) in told {
+    for (shard, stats) in try_join_all(queries).await? {
+        for (slot, number) in stats {
             if shard.slots.iter().any(|(first, last)| (*first..=*last).contains(&slot)) {
                 numbers[usize::from(slot)] = number;
             }
@@ -60,20 +60,20 @@ async fn numbers(view: &View, password: Option<&str>, field: &str) -> Outcome<Ve
     Ok(numbers)
 }
 
-async fn ask(
+async fn query_leader(
     leader: &Endpoint,
     password: Option<&str>,
     shard: &Shard,
     field: &str,
-) -> Outcome<Vec<(u16, u64)>> {
+) -> CliResult<Vec<(u16, u64)>> {
     let mut node = Connection::open(leader, password).await?;
-    let reply = node.ask(&ALL_SLOTS).await?;
+    let reply = node.call_raw(&ALL_SLOTS).await?;
     match &reply {
-        Reply::Error(text) if is_unknown(text) && field == "key-count" => {
+        Reply::Error(text) if is_unknown_command(text) && field == "key-count" => {
             count_keys(&mut node, shard).await
         }
-        Reply::Error(text) => Err(refusal(leader, &ALL_SLOTS, text)),
-        _ => read(&reply, field).ok_or_else(|| {
+        Reply::Error(text) => Err(reply_error(leader, &ALL_SLOTS, text)),
+        _ => parse_slot_stats(&reply, field).ok_or_else(|| {
             Failure::refused(format!(
                 "{leader} does not report {field} per slot; set cluster-slot-stats-enabled \
                  yes on it, or choose another --by"
@@ -83,7 +83,7 @@ async fn ask(
 }
 
 /// Extracts one field from a reply of the form `[[slot, {name: number, …}], …]`.
-pub fn read(reply: &Reply, field: &str) -> Option<Vec<(u16, u64)>> {
+pub fn parse_slot_stats(reply: &Reply, field: &str) -> Option<Vec<(u16, u64)>> {
     let slot = |entry: &Reply| {
         let [slot, numbers] = entry.items() else { return None };
         Some((slot.text()?.parse().ok()?, numbers.field(field)?.text()?.parse().ok()?))
@@ -92,7 +92,7 @@ pub fn read(reply: &Reply, field: &str) -> Option<Vec<(u16, u64)>> {
 }
 
 /// The fallback for releases without `CLUSTER SLOT-STATS`.
-async fn count_keys(node: &mut Connection, shard: &Shard) -> Outcome<Vec<(u16, u64)>> {
+async fn count_keys(node: &mut Connection, shard: &Shard) -> CliResult<Vec<(u16, u64)>> {
     let slots: Vec<u16> = shard.slots.iter().flat_map(|(first, last)| *first..=*last).collect();
     let mut requests = Vec::new();
     for slot in &slots {
@@ -100,7 +100,7 @@ async fn count_keys(node: &mut Connection, shard: &Shard) -> Outcome<Vec<(u16, u
         let words = ["CLUSTER", "COUNTKEYSINSLOT", &slot];
         encode_command(&mut requests, words.iter().map(|word| word.as_bytes()));
     }
-    let replies = node.pipeline(&requests, slots.len(), PATIENCE).await?;
+    let replies = node.pipeline(&requests, slots.len(), DEFAULT_TIMEOUT).await?;
     let count = |reply: &Reply| reply.as_integer().unwrap_or(0) as u64;
     Ok(slots.into_iter().zip(replies.iter().map(count)).collect())
 }
@@ -116,7 +116,7 @@ mod tests {
             vec![word("key-count"), Reply::Integer(3), word("cpu-usec"), Reply::Integer(9)];
         let reply =
             Reply::Array(vec![Reply::Array(vec![Reply::Integer(5), Reply::Array(numbers)])]);
-        assert_eq!(read(&reply, "cpu-usec"), Some(vec![(5, 9)]));
-        assert_eq!(read(&reply, "memory-bytes"), None);
+        assert_eq!(parse_slot_stats(&reply, "cpu-usec"), Some(vec![(5, 9)]));
+        assert_eq!(parse_slot_stats(&reply, "memory-bytes"), None);
     }
 }

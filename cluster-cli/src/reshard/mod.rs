@@ -5,26 +5,26 @@ pub mod balance;
 pub mod measure;
 pub mod start;
 
-use self::{balance::Move, start::carry_out};
+use self::{balance::Move, start::confirm_and_migrate};
 use crate::{
-    args::{Measure, Pace, Rebalance, Reshard},
+    args::{BalanceMetric, ChangeOptions, Rebalance, Reshard},
     client::Client,
-    failure::{Failure, Outcome},
+    failure::{Failure, CliResult},
     jobs::job::list,
-    naming::{Named, letter},
-    output::say,
-    view::{Owners, View, slot_ranges},
+    naming::{ResolveName, shard_letter},
+    output::print_line,
+    view::{Owners, View, format_slots},
 };
 
 /// Runs `reshard`.
-pub async fn reshard(args: &Reshard) -> Outcome {
-    let Cluster { mut client, view, owners } = Cluster::open(&args.pace).await?;
-    let to = view.shard_place(&args.to)?;
+pub async fn reshard(args: &Reshard) -> CliResult {
+    let PlanningState { mut client, view, owners } = PlanningState::open(&args.pace).await?;
+    let to = view.resolve_shard(&args.to)?;
     let moves = if let Some(slots) = &args.slots {
         balance::assign(&owners, &slots.0, to)
     } else {
         let count = args.count.expect("clap requires --count or --slots");
-        let from = givers(&view, &args.from, to)?;
+        let from = source_shards(&view, &args.from, to)?;
         let held = owners.iter().flatten().filter(|owner| from.contains(owner)).count();
         if usize::from(count) > held {
             return Err(Failure::refused(format!(
@@ -34,15 +34,15 @@ pub async fn reshard(args: &Reshard) -> Outcome {
         balance::take(&owners, view.shards.len(), &from, to, count)
     };
     let nothing_to_do = "the target already owns these slots, or they are migrating to it";
-    go(&mut client, &view, &moves, &args.pace, nothing_to_do).await
+    execute_or_report(&mut client, &view, &moves, &args.pace, nothing_to_do).await
 }
 
 /// Runs `rebalance`.
-pub async fn rebalance(args: &Rebalance) -> Outcome {
-    let Cluster { mut client, view, owners } = Cluster::open(&args.pace).await?;
+pub async fn rebalance(args: &Rebalance) -> CliResult {
+    let PlanningState { mut client, view, owners } = PlanningState::open(&args.pace).await?;
     let mut weights = vec![1.0; view.shards.len()];
     for weight in &args.weights {
-        weights[view.shard_place(&weight.shard)?] = weight.weight;
+        weights[view.resolve_shard(&weight.shard)?] = weight.weight;
     }
     if weights.iter().all(|weight| *weight == 0.0) {
         return Err(Failure::refused("at least one shard must have a weight above 0"));
@@ -50,50 +50,50 @@ pub async fn rebalance(args: &Rebalance) -> Outcome {
     let costs = measure::costs(&view, client.password(), args.by, args.during).await?;
     let moves = balance::rebalance(&owners, &weights, &costs, args.threshold / 100.0);
     let even = match args.by {
-        Measure::Slots => "every shard has its share of the slots, including migrations in progress",
+        BalanceMetric::Slots => "every shard has its share of the slots, including migrations in progress",
         _ => "no slot migration would improve the balance",
     };
-    go(&mut client, &view, &moves, &args.pace, even).await
+    execute_or_report(&mut client, &view, &moves, &args.pace, even).await
 }
 
-async fn go(
+async fn execute_or_report(
     client: &mut Client,
     view: &View,
     moves: &[Move],
-    pace: &Pace,
+    options: &ChangeOptions,
     nothing_to_do: &str,
-) -> Outcome {
+) -> CliResult {
     if moves.is_empty() {
-        if pace.output.json {
-            say(r#"{"moves":[]}"#);
+        if options.output.json {
+            print_line(r#"{"moves":[]}"#);
         } else {
-            say(nothing_to_do);
+            print_line(nothing_to_do);
         }
         return Ok(());
     }
-    carry_out(client, view, moves, pace).await
+    confirm_and_migrate(client, view, moves, options).await
 }
 
 /// A client and the slot ownership on which a plan is based.
-pub struct Cluster {
+pub struct PlanningState {
     pub client: Client,
     pub view: View,
     /// The owner of each slot. A migrating slot counts as owned by its target.
     pub owners: Owners,
 }
 
-impl Cluster {
+impl PlanningState {
     /// Connects to the cluster given by `--node` and fetches its state.
-    pub async fn open(pace: &Pace) -> Outcome<Self> {
-        Self::look(Client::open(&pace.node, pace.access.password.as_deref()).await?).await
+    pub async fn open(options: &ChangeOptions) -> CliResult<Self> {
+        Self::fetch(Client::open(&options.node, options.access.password.as_deref()).await?).await
     }
 
     /// Fetches the topology and the active jobs. Fails if any slot has no owner.
-    pub async fn look(mut client: Client) -> Outcome<Self> {
+    pub async fn fetch(mut client: Client) -> CliResult<Self> {
         let view = client.view().await?;
         let gaps = view.uncovered();
         if !gaps.is_empty() {
-            let gaps = slot_ranges(&gaps);
+            let gaps = format_slots(&gaps);
             return Err(Failure::refused(format!(
                 "no shard owns slots {gaps}; see `cluster-cli doctor`"
             )));
@@ -110,14 +110,14 @@ impl Cluster {
     }
 }
 
-fn givers(view: &View, names: &[String], to: usize) -> Outcome<Vec<usize>> {
+fn source_shards(view: &View, names: &[String], to: usize) -> CliResult<Vec<usize>> {
     if names.is_empty() {
-        return Ok((0..view.shards.len()).filter(|place| *place != to).collect());
+        return Ok((0..view.shards.len()).filter(|index| *index != to).collect());
     }
     let places: Vec<usize> =
-        names.iter().map(|name| view.shard_place(name)).collect::<Outcome<_>>()?;
+        names.iter().map(|name| view.resolve_shard(name)).collect::<CliResult<_>>()?;
     if places.contains(&to) {
-        let letter = letter(to);
+        let letter = shard_letter(to);
         return Err(Failure::refused(format!("shard {letter} cannot be both source and target")));
     }
     Ok(places)

@@ -6,64 +6,64 @@ use serde_json::{Value, json};
 
 use super::balance::Move;
 use crate::{
-    args::Pace,
+    args::ChangeOptions,
     client::Client,
     confirm::confirm,
-    failure::{Failure, Outcome},
+    failure::{Failure, CliResult},
     jobs::{
-        job::{Job, State, list},
-        watch::{conclude, watch},
+        job::{Job, JobState, list},
+        watch::{require_success, watch},
     },
-    naming::letter,
-    output::{say, tell},
-    table::{counted, grouped, layout},
-    view::{Member, Shard, View, slot_count, slot_ranges},
+    naming::shard_letter,
+    output::{print_line, eprint_line},
+    table::{pluralize, format_count, format_table},
+    view::{Member, Shard, View, slot_count, format_slots},
 };
 
 /// More ranges than this are counted, not listed.
 const RANGES_SHOWN: usize = 3;
 
 /// Shows the plan, asks for confirmation and migrates the slots.
-pub async fn carry_out(client: &mut Client, view: &View, moves: &[Move], pace: &Pace) -> Outcome {
-    if pace.consent.dry_run {
-        if pace.output.json {
-            say(document(view, moves));
+pub async fn confirm_and_migrate(client: &mut Client, view: &View, moves: &[Move], options: &ChangeOptions) -> CliResult {
+    if options.consent.dry_run {
+        if options.output.json {
+            print_line(plan_json(view, moves));
         } else {
-            say(describe(view, moves));
+            print_line(describe(view, moves));
         }
         return Ok(());
     }
-    if !pace.output.json {
-        tell(describe(view, moves));
+    if !options.output.json {
+        eprint_line(describe(view, moves));
     }
-    confirm("Migrate these slots? They remain available during the migration.", pace.consent.yes)?;
-    transfer(client, view, moves, pace).await
+    confirm("Migrate these slots? They remain available during the migration.", options.consent.yes)?;
+    migrate(client, view, moves, options).await
 }
 
 /// Migrates the slots and waits for completion, unless `--detach` is set.
-pub async fn transfer(client: &mut Client, view: &View, moves: &[Move], pace: &Pace) -> Outcome {
+pub async fn migrate(client: &mut Client, view: &View, moves: &[Move], options: &ChangeOptions) -> CliResult {
     let ids = start(client, view, moves).await?;
-    let as_json = pace.output.json;
-    if pace.detach {
+    let as_json = options.output.json;
+    if options.detach {
         if as_json {
-            say(json!({ "jobs": ids }));
+            print_line(json!({ "jobs": ids }));
         } else {
-            let jobs = counted(ids.len() as u64, "job");
-            say(format_args!("{jobs} started; see `cluster-cli jobs watch`"));
+            let jobs = pluralize(ids.len() as u64, "job");
+            print_line(format_args!("{jobs} started; see `cluster-cli jobs watch`"));
         }
         return Ok(());
     }
-    conclude(&watch(client, &ids, as_json).await?)?;
+    require_success(&watch(client, &ids, as_json).await?)?;
     verify(&client.view().await?, view, moves)?;
     if !as_json {
-        say(format_args!("migrated {}", counted(total(moves) as u64, "slot")));
+        print_line(format_args!("migrated {}", pluralize(total(moves) as u64, "slot")));
     }
     Ok(())
 }
 
 /// Starts the jobs and returns their IDs. The reply can be lost, so success is determined by
 /// listing the jobs.
-async fn start(client: &mut Client, view: &View, moves: &[Move]) -> Outcome<Vec<String>> {
+async fn start(client: &mut Client, view: &View, moves: &[Move]) -> CliResult<Vec<String>> {
     let earlier: BTreeSet<String> = list(client).await?.into_iter().map(|job| job.id).collect();
     let mut command: Vec<String> = vec!["CLUSTER".into(), "MIGRATESLOTS".into()];
     for one in moves {
@@ -74,44 +74,44 @@ async fn start(client: &mut Client, view: &View, moves: &[Move]) -> Outcome<Vec<
         command.extend(["NODE".into(), member_of(&view.shards[one.to])?.id.clone()]);
     }
     let words: Vec<&str> = command.iter().map(String::as_str).collect();
-    let answer = client.call(&words).await;
+    let reply = client.call(&words).await;
     let jobs = list(client).await?;
-    let begun: Vec<String> = jobs
+    let started: Vec<String> = jobs
         .iter()
-        .filter(|job| !earlier.contains(&job.id) && moves.iter().any(|one| is_of(job, one, view)))
+        .filter(|job| !earlier.contains(&job.id) && moves.iter().any(|one| job_matches(job, one, view)))
         .map(|job| job.id.clone())
         .collect();
-    if begun.len() >= moves.len() {
-        return Ok(begun);
+    if started.len() >= moves.len() {
+        return Ok(started);
     }
-    answer?;
+    reply?;
     Err(Failure::unfinished(
         "the cluster accepted the migrations but does not list all of them; see `cluster-cli \
          jobs`",
     ))
 }
 
-fn is_of(job: &Job, one: &Move, view: &View) -> bool {
+fn job_matches(job: &Job, one: &Move, view: &View) -> bool {
     job.slots == one.slots
         && job.dest == view.shards[one.to].id
         && (job.source.is_empty() || job.source == view.shards[one.from].id)
-        && job.state != State::Cancelled
+        && job.state != JobState::Cancelled
 }
 
 /// Returns a node that identifies the shard, preferably its leader.
-fn member_of(shard: &Shard) -> Outcome<&Member> {
+fn member_of(shard: &Shard) -> CliResult<&Member> {
     let member = shard.leader().or(shard.members.first());
     member.ok_or_else(|| Failure::refused("cannot migrate slots to a shard without nodes"))
 }
 
 /// Checks the final slot ownership, because jobs can drop out of the history and other migrations
 /// can interfere.
-fn verify(now: &View, then: &View, moves: &[Move]) -> Outcome {
+fn verify(now: &View, before: &View, moves: &[Move]) -> CliResult {
     let owners = now.owners();
     for one in moves {
-        let target = &then.shards[one.to].id;
+        let target = &before.shards[one.to].id;
         let is_there = |slot: u16| {
-            owners[usize::from(slot)].is_some_and(|place| now.shards[place].id == *target)
+            owners[usize::from(slot)].is_some_and(|index| now.shards[index].id == *target)
         };
         let mut slots = one.slots.iter().flat_map(|(first, last)| *first..=*last);
         if let Some(slot) = slots.find(|slot| !is_there(*slot)) {
@@ -130,26 +130,26 @@ fn total(moves: &[Move]) -> usize {
 
 /// Formats the plan as a table.
 pub fn describe(view: &View, moves: &[Move]) -> String {
-    let name = |place: usize| {
-        let shard = &view.shards[place];
+    let name = |index: usize| {
+        let shard = &view.shards[index];
         let member = shard.leader().or(shard.members.first());
         let address = member.map_or_else(String::new, |member| member.address.to_string());
-        format!("{} {address}", letter(place))
+        format!("{} {address}", shard_letter(index))
     };
     let row = |one: &Move| {
         let more = one.slots.len().saturating_sub(RANGES_SHOWN);
-        let mut ranges = slot_ranges(&one.slots[..one.slots.len() - more]);
+        let mut ranges = format_slots(&one.slots[..one.slots.len() - more]);
         if more > 0 {
             ranges.extend([" and ", &more.to_string(), " more ranges"]);
         }
-        vec![name(one.from), name(one.to), grouped(slot_count(&one.slots) as u64), ranges]
+        vec![name(one.from), name(one.to), format_count(slot_count(&one.slots) as u64), ranges]
     };
     let rows: Vec<Vec<String>> = moves.iter().map(row).collect();
-    let table = layout(&["FROM SHARD", "TO SHARD", "SLOTS", "RANGES"], &rows, &[2]);
-    format!("{table}{} in total", counted(total(moves) as u64, "slot"))
+    let table = format_table(&["FROM SHARD", "TO SHARD", "SLOTS", "RANGES"], &rows, &[2]);
+    format!("{table}{} in total", pluralize(total(moves) as u64, "slot"))
 }
 
-pub fn document(view: &View, moves: &[Move]) -> Value {
+pub fn plan_json(view: &View, moves: &[Move]) -> Value {
     let one = |one: &Move| {
         let (from, to) = (&view.shards[one.from].id, &view.shards[one.to].id);
         json!({ "from": from, "to": to, "slots": one.slots, "slot_count": slot_count(&one.slots) })
@@ -161,27 +161,27 @@ pub fn document(view: &View, moves: &[Move]) -> Value {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::survey::fixture::whole;
+    use crate::diagnostics::fixture::healthy_view;
 
-    fn some() -> Vec<Move> {
+    fn sample_moves() -> Vec<Move> {
         vec![Move { from: 0, to: 1, slots: vec![(0, 9), (11, 11), (13, 13), (15, 15), (17, 18)] }]
     }
 
     #[test]
-    fn a_plan_is_short_however_many_ranges_it_has() {
+    fn plan_abbreviates_many_ranges() {
         let expected = "\
 FROM SHARD        TO SHARD          SLOTS  RANGES
 A 127.0.0.1:7000  B 127.0.0.1:7003     15  0-9, 11, 13 and 2 more ranges
 15 slots in total";
-        assert_eq!(describe(&whole(), &some()), expected);
+        assert_eq!(describe(&healthy_view(), &sample_moves()), expected);
     }
 
     #[test]
-    fn what_has_not_arrived_is_noticed() {
-        let (then, mut now) = (whole(), whole());
-        assert!(verify(&now, &then, &some()).is_err());
+    fn verify_detects_slots_that_did_not_move() {
+        let (before, mut now) = (healthy_view(), healthy_view());
+        assert!(verify(&now, &before, &sample_moves()).is_err());
         now.shards[1].slots.push((0, 18));
         now.shards[0].slots = vec![(19, 8191)];
-        assert!(verify(&now, &then, &some()).is_ok());
+        assert!(verify(&now, &before, &sample_moves()).is_ok());
     }
 }

@@ -5,10 +5,10 @@ use std::collections::BTreeMap;
 
 use quoris_resp::Reply;
 
-use crate::wire::Read;
+use crate::connection::ReplyExt;
 
 /// Name prefixes of the commands that `top` itself sends, which are excluded.
-const OWN: [&str; 8] =
+const OWN_COMMANDS: [&str; 8] =
     ["info", "cluster|", "latency|", "memory|", "scan", "type", "readonly", "auth"];
 
 /// For each command: bucket limits in microseconds, with cumulative counts since the node started.
@@ -17,7 +17,7 @@ pub struct Histogram(BTreeMap<String, Vec<(u64, u64)>>);
 
 /// The number of commands in each latency bucket, keyed by its upper limit in microseconds.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Spread(BTreeMap<u64, u64>);
+pub struct Distribution(BTreeMap<u64, u64>);
 
 impl Histogram {
     /// Parses the reply to `LATENCY HISTOGRAM`, skipping [`OWN_COMMANDS`].
@@ -30,14 +30,14 @@ impl Histogram {
                 Some((number(&pair[0])?, number(&pair[1])?))
             };
             let counts: Option<Vec<(u64, u64)>> = counts.map(count).collect();
-            (!OWN.iter().any(|own| name.starts_with(own))).then_some((name, counts?))
+            (!OWN_COMMANDS.iter().any(|own| name.starts_with(own))).then_some((name, counts?))
         };
         Self(reply.items().chunks_exact(2).filter_map(command).collect())
     }
 
     /// Returns the distribution of the commands executed since `earlier`.
-    pub fn since(&self, earlier: &Self) -> Spread {
-        let mut spread = Spread::default();
+    pub fn since(&self, earlier: &Self) -> Distribution {
+        let mut distribution = Distribution::default();
         for (name, counts) in &self.0 {
             let before = earlier.0.get(name).map_or(&[][..], Vec::as_slice);
             // Counts are cumulative, so a missing bucket has the count of the one below it.
@@ -51,16 +51,16 @@ impl Histogram {
             let mut below = 0;
             for (limit, count) in counts {
                 // Counts can decrease after `CONFIG RESETSTAT`.
-                let come = count.saturating_sub(at_most(*limit));
-                *spread.0.entry(*limit).or_default() += come.saturating_sub(below);
-                below = below.max(come);
+                let added = count.saturating_sub(at_most(*limit));
+                *distribution.0.entry(*limit).or_default() += added.saturating_sub(below);
+                below = below.max(added);
             }
         }
-        spread
+        distribution
     }
 }
 
-impl Spread {
+impl Distribution {
     /// Merges another node's distribution.
     pub fn add(&mut self, other: &Self) {
         for (limit, count) in &other.0 {
@@ -69,12 +69,12 @@ impl Spread {
     }
 
     /// Returns the latency at `quantile` (0 to 1) in microseconds, rounded up to a bucket limit.
-    pub fn percentile(&self, part: f64) -> Option<u64> {
+    pub fn percentile(&self, quantile: f64) -> Option<u64> {
         let total: u64 = self.0.values().sum();
-        let wanted = (total as f64 * part).ceil().max(1.0) as u64;
+        let wanted = (total as f64 * quantile).ceil().max(1.0) as u64;
         let mut count = 0;
-        let reached = |(_, come): &(&u64, &u64)| {
-            count += **come;
+        let reached = |(_, added): &(&u64, &u64)| {
+            count += **added;
             count >= wanted
         };
         self.0.iter().find(reached).map(|(limit, _)| *limit)
@@ -90,19 +90,19 @@ mod tests {
     }
 
     #[test]
-    fn only_what_came_since_counts() {
+    fn since_subtracts_earlier_counts() {
         let before = histogram("set", &[(8, 10), (16, 100)]);
         let now = histogram("set", &[(8, 60), (16, 199), (33, 200)]);
-        let spread = now.since(&before);
-        assert_eq!(spread, Spread(BTreeMap::from([(8, 50), (16, 49), (33, 1)])));
+        let distribution = now.since(&before);
+        assert_eq!(distribution, Distribution(BTreeMap::from([(8, 50), (16, 49), (33, 1)])));
         assert_eq!(
-            [0.5, 0.99, 1.0].map(|part| spread.percentile(part)),
+            [0.5, 0.99, 1.0].map(|quantile| distribution.percentile(quantile)),
             [Some(8), Some(16), Some(33)]
         );
     }
 
     #[test]
-    fn nothing_has_no_percentile() {
+    fn empty_distribution_has_no_percentile() {
         let same = histogram("get", &[(8, 10)]);
         assert_eq!(same.since(&same).percentile(0.5), None);
         let reset = histogram("get", &[(8, 1)]);
@@ -110,7 +110,7 @@ mod tests {
     }
 
     #[test]
-    fn the_reply_is_read_without_our_own_commands() {
+    fn own_commands_are_excluded() {
         let word = |text: &str| Reply::Bulk(text.into());
         let numbers =
             |numbers: &[i64]| Reply::Array(numbers.iter().copied().map(Reply::Integer).collect());

@@ -6,9 +6,9 @@
 
 mod latency;
 mod model;
-mod observe;
+mod sampler;
 mod screen;
-mod walk;
+mod big_keys;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -26,19 +26,19 @@ use tokio::{
 
 use self::{
     model::Model,
-    observe::{Told, observe},
+    sampler::{SampleResult, sample_loop},
     screen::{Screen, text},
-    walk::{Found, walk},
+    big_keys::{ScanUpdate, scan_loop},
 };
 use crate::{
     address::Address,
     args::Top,
     endpoint::{Endpoint, Identity},
-    failure::{Failure, Outcome},
-    findings::{judge, worst},
-    output::{say, show},
-    status::summary_of,
-    survey::{Survey, report},
+    failure::{Failure, CliResult},
+    findings::{diagnose, worst_severity},
+    output::{print_line, print_text},
+    status::summary_line,
+    diagnostics::{ClusterStatus, fetch_report},
     view::{Member, Role, Shard},
 };
 
@@ -49,75 +49,75 @@ const BACKLOG: usize = 64;
 const SIZE: (u16, u16) = (80, 24);
 
 /// Runs the command.
-pub async fn run(args: &Top) -> Outcome {
+pub async fn run(args: &Top) -> CliResult {
     // Fail early if the seed node is unreachable.
-    let seed = report(&args.node, args.access.password.as_deref()).await?;
-    let mut watch = Watch::new(args, seed.identity());
+    let seed = fetch_report(&args.node, args.access.password.as_deref()).await?;
+    let mut monitor = Monitor::new(args, seed.identity());
     if args.once || args.output.json || !std::io::stdout().is_terminal() {
-        return watch.look_once(args).await;
+        return monitor.print_once(args).await;
     }
     let mut terminal = ratatui::try_init()
         .map_err(|error| Failure::refused(format!("cannot initialize the terminal: {error}")))?;
-    let outcome = watch.live(&mut terminal).await;
+    let outcome = monitor.live(&mut terminal).await;
     ratatui::restore();
     outcome
 }
 
 /// Builds the screen from the model. Returns `None` while no node responds.
-fn look(model: &Model) -> Option<Screen> {
-    let survey = model.survey()?;
-    let findings = judge(&survey);
-    let (big_keys, looked_at) = model.big_keys(&survey);
+fn build_screen(model: &Model) -> Option<Screen> {
+    let status = model.cluster_status()?;
+    let findings = diagnose(&status);
+    let (big_keys, scanned_percent) = model.big_keys(&status);
     Some(Screen {
-        summary: summary_of(&survey, &findings),
-        is_ill: worst(&findings).is_some(),
+        summary: summary_line(&status, &findings),
+        is_unhealthy: worst_severity(&findings).is_some(),
         totals: model.totals(),
         history: model.history.iter().copied().collect(),
-        rows: model.rows(&survey),
-        hot_slots: model.hot_slots(&survey),
+        rows: model.rows(&status),
+        hot_slots: model.hot_slots(&status),
         big_keys,
-        looked_at,
+        scanned_percent,
         ..Screen::default()
     })
 }
 
 /// The sampling and scanning tasks, and the model that they feed.
-struct Watch {
+struct Monitor {
     every: std::time::Duration,
     password: Option<String>,
     model: Model,
     tasks: JoinSet<()>,
-    observed: BTreeMap<Address, (Identity, AbortHandle)>,
-    walked: BTreeMap<String, AbortHandle>,
-    told: (Sender<Told>, Receiver<Told>),
-    walks: (Sender<Found>, Receiver<Found>),
+    samplers: BTreeMap<Address, (Identity, AbortHandle)>,
+    scanners: BTreeMap<String, AbortHandle>,
+    samples: (Sender<SampleResult>, Receiver<SampleResult>),
+    scans: (Sender<ScanUpdate>, Receiver<ScanUpdate>),
 }
 
-impl Watch {
+impl Monitor {
     fn new(args: &Top, seed: Identity) -> Self {
-        let mut watch = Self {
+        let mut monitor = Self {
             every: args.every,
             password: args.access.password.as_deref().map(str::to_owned),
             model: Model::default(),
             tasks: JoinSet::new(),
-            observed: BTreeMap::new(),
-            walked: BTreeMap::new(),
-            told: channel(BACKLOG),
-            walks: channel(BACKLOG),
+            samplers: BTreeMap::new(),
+            scanners: BTreeMap::new(),
+            samples: channel(BACKLOG),
+            scans: channel(BACKLOG),
         };
-        watch.observe(&args.node, seed);
-        watch
+        monitor.start_sampler(&args.node, seed);
+        monitor
     }
 
     /// Starts sampling a node, and stops sampling an earlier member at the same address.
-    fn observe(&mut self, address: &Address, identity: Identity) {
-        if self.observed.get(address).is_some_and(|(known, _)| *known == identity) {
+    fn start_sampler(&mut self, address: &Address, identity: Identity) {
+        if self.samplers.get(address).is_some_and(|(known, _)| *known == identity) {
             return;
         }
         let node = Endpoint::member(address.clone(), identity.clone());
-        let task = observe(node, self.password.clone(), self.every, self.told.0.clone());
+        let task = sample_loop(node, self.password.clone(), self.every, self.samples.0.clone());
         let task = self.tasks.spawn(task);
-        if let Some((_, earlier)) = self.observed.insert(address.clone(), (identity, task)) {
+        if let Some((_, earlier)) = self.samplers.insert(address.clone(), (identity, task)) {
             earlier.abort();
             self.model.forget(address);
         }
@@ -125,11 +125,11 @@ impl Watch {
 
     /// Starts sampling new members, drops removed ones, and ensures that each shard has a scan
     /// running.
-    fn follow(&mut self, survey: &Survey) {
+    fn sync_tasks(&mut self, status: &ClusterStatus) {
         let members: BTreeSet<&Address> =
-            survey.view.members().map(|member| &member.address).collect();
-        survey.view.members().for_each(|member| self.observe(&member.address, member.identity()));
-        self.observed.retain(|node, (_, task)| {
+            status.view.members().map(|member| &member.address).collect();
+        status.view.members().for_each(|member| self.start_sampler(&member.address, member.identity()));
+        self.samplers.retain(|node, (_, task)| {
             let stays = members.contains(node);
             if !stays {
                 task.abort();
@@ -137,59 +137,59 @@ impl Watch {
             }
             stays
         });
-        for shard in &survey.view.shards {
-            let is_walked = self.walked.get(&shard.id).is_some_and(|task| !task.is_finished());
-            if let Some(node) = quiet_member(shard, survey).filter(|_| !is_walked) {
+        for shard in &status.view.shards {
+            let is_scanning = self.scanners.get(&shard.id).is_some_and(|task| !task.is_finished());
+            if let Some(node) = scan_target(shard, status).filter(|_| !is_scanning) {
                 let (id, password) = (shard.id.clone(), self.password.clone());
-                let walk = walk(id.clone(), node, password, self.walks.0.clone());
+                let scan = scan_loop(id.clone(), node, password, self.scans.0.clone());
                 // If the node fails, the scan is restarted on another member.
-                let task = async move { drop(walk.await) };
-                self.walked.insert(id, self.tasks.spawn(task));
+                let task = async move { drop(scan.await) };
+                self.scanners.insert(id, self.tasks.spawn(task));
             }
         }
     }
 
-    fn take(&mut self, told: Told) {
-        self.model.take(told);
-        if let Some(survey) = self.model.survey() {
-            self.follow(&survey);
+    fn on_sample(&mut self, sample: SampleResult) {
+        self.model.record_sample(sample);
+        if let Some(status) = self.model.cluster_status() {
+            self.sync_tasks(&status);
         }
     }
 
     /// Waits for two samples from each node and prints one snapshot.
-    async fn look_once(&mut self, args: &Top) -> Outcome {
+    async fn print_once(&mut self, args: &Top) -> CliResult {
         let deadline = Instant::now() + self.every * 10;
         let mut periods = 0;
         while periods < 2 || !self.model.is_settled() {
             tokio::select! {
-                Some(told) = self.told.1.recv() => {
-                    periods += usize::from(told.0 == *args.node);
-                    self.take(told);
+                Some(sample) = self.samples.1.recv() => {
+                    periods += usize::from(sample.0 == *args.node);
+                    self.on_sample(sample);
                 }
-                Some(walk) = self.walks.1.recv() => self.model.take_walk(walk),
+                Some(scan) = self.scans.1.recv() => self.model.record_scan(scan),
                 () = tokio::time::sleep_until(deadline) => break,
             }
         }
         self.model.advance();
-        let screen = look(&self.model)
+        let screen = build_screen(&self.model)
             .ok_or_else(|| Failure::unreachable("no node of the cluster is reachable"))?;
         if args.output.json {
-            say(json!({
+            print_line(json!({
                 "summary": screen.summary,
                 "totals": screen.totals,
                 "nodes": screen.rows,
                 "hot_slots": screen.hot_slots,
                 "big_keys": screen.big_keys,
-                "keys_looked_at_percent": screen.looked_at,
+                "keys_looked_at_percent": screen.scanned_percent,
             }));
         } else {
             let height = SIZE.1.max(16 + screen.rows.len() as u16);
-            show(text(&screen, SIZE.0, height));
+            print_text(text(&screen, SIZE.0, height));
         }
         Ok(())
     }
 
-    async fn live(&mut self, terminal: &mut ratatui::DefaultTerminal) -> Outcome {
+    async fn live(&mut self, terminal: &mut ratatui::DefaultTerminal) -> CliResult {
         let broken =
             |error: std::io::Error| Failure::refused(format!("terminal I/O failed: {error}"));
         let mut events = EventStream::new();
@@ -200,7 +200,7 @@ impl Watch {
             tokio::select! {
                 event = events.next() => match event {
                     Some(Ok(Event::Key(key))) if key.kind == KeyEventKind::Press => {
-                        if !press(&mut screen, key) {
+                        if !handle_key(&mut screen, key) {
                             return Ok(());
                         }
                     }
@@ -208,11 +208,11 @@ impl Watch {
                     Some(Err(error)) => return Err(broken(error)),
                     None => return Ok(()),
                 },
-                Some(told) = self.told.1.recv() => self.take(told),
-                Some(walk) = self.walks.1.recv() => self.model.take_walk(walk),
+                Some(sample) = self.samples.1.recv() => self.on_sample(sample),
+                Some(scan) = self.scans.1.recv() => self.model.record_scan(scan),
                 _ = periods.tick() => {
                     self.model.advance();
-                    if !screen.is_paused && let Some(now) = look(&self.model) {
+                    if !screen.is_paused && let Some(now) = build_screen(&self.model) {
                         let (order, scrolled) = (screen.order, screen.scrolled);
                         screen = Screen { order, scrolled, ..now };
                     }
@@ -223,7 +223,7 @@ impl Watch {
 }
 
 /// Handles a key press. Returns `false` to quit.
-fn press(screen: &mut Screen, key: KeyEvent) -> bool {
+fn handle_key(screen: &mut Screen, key: KeyEvent) -> bool {
     match key.code {
         KeyCode::Char('q') | KeyCode::Esc => return false,
         KeyCode::Char('c') if key.modifiers.contains(KeyModifiers::CONTROL) => return false,
@@ -237,7 +237,7 @@ fn press(screen: &mut Screen, key: KeyEvent) -> bool {
 }
 
 /// Picks the node to scan: a reachable follower if there is one, to spare the leader.
-fn quiet_member(shard: &Shard, survey: &Survey) -> Option<Endpoint> {
-    let answering = shard.members.iter().filter(|member| survey.report(&member.id).is_some());
+fn scan_target(shard: &Shard, status: &ClusterStatus) -> Option<Endpoint> {
+    let answering = shard.members.iter().filter(|member| status.report(&member.id).is_some());
     answering.max_by_key(|member| member.role == Role::Follower).map(Member::endpoint)
 }

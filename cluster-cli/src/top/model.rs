@@ -5,14 +5,14 @@ use std::collections::{BTreeMap, VecDeque};
 use serde::Serialize;
 
 use super::{
-    latency::Spread,
-    observe::{Sample, Told},
-    walk::{BigKey, KEPT, Walk},
+    latency::Distribution,
+    sampler::{Sample, SampleResult},
+    big_keys::{BigKey, BIG_KEYS_MAX, BigKeyScan},
 };
 use crate::{
     address::Address,
-    naming::letter,
-    survey::{Report, Survey, number},
+    naming::shard_letter,
+    diagnostics::{NodeReport, ClusterStatus, info_number},
     view::{Member, Role},
 };
 
@@ -76,7 +76,7 @@ pub struct Totals {
 #[derive(Debug, Default)]
 pub struct Model {
     nodes: BTreeMap<Address, Node>,
-    walks: BTreeMap<String, Walk>,
+    scans: BTreeMap<String, BigKeyScan>,
     /// Commands per second in the cluster, the newest last.
     pub history: VecDeque<u64>,
 }
@@ -88,7 +88,7 @@ struct Node {
 }
 
 impl Model {
-    pub fn take(&mut self, (address, sample): Told) {
+    pub fn record_sample(&mut self, (address, sample): SampleResult) {
         let last = self.nodes.remove(&address).and_then(|node| node.now.ok());
         self.nodes.insert(address, Node { before: last, now: sample });
     }
@@ -99,8 +99,8 @@ impl Model {
     }
 
     /// Stores the latest state of a shard's big key scan.
-    pub fn take_walk(&mut self, (shard, walk): (String, Walk)) {
-        self.walks.insert(shard, walk);
+    pub fn record_scan(&mut self, (shard, scan): (String, BigKeyScan)) {
+        self.scans.insert(shard, scan);
     }
 
     /// Ends an interval and appends its throughput to the history.
@@ -116,50 +116,50 @@ impl Model {
     }
 
     /// Builds the cluster status from the latest samples. Returns `None` while no node responds.
-    pub fn survey(&self) -> Option<Survey> {
-        let told = |node: &Node| node.now.as_ref().ok().map(|sample| sample.report.clone());
-        let first = self.nodes.values().find_map(told)?;
+    pub fn cluster_status(&self) -> Option<ClusterStatus> {
+        let latest = |node: &Node| node.now.as_ref().ok().map(|sample| sample.report.clone());
+        let first = self.nodes.values().find_map(latest)?;
         let outcome = |member: &Member| {
             let node = self.nodes.get(&member.address)?;
             let report = node.now.as_ref().map(|sample| sample.report.clone());
             Some((member.id.clone(), report.map_err(Clone::clone)))
         };
-        let mut reports: BTreeMap<String, Result<Report, String>> =
+        let mut reports: BTreeMap<String, Result<NodeReport, String>> =
             first.view.members().filter_map(outcome).collect();
         let id = first.id.clone();
         reports.insert(id.clone(), Ok(first));
-        Some(Survey::of(&id, reports))
+        Some(ClusterStatus::from_reports(&id, reports))
     }
 
     /// A line for each node, shard by shard, leaders first.
-    pub fn rows(&self, survey: &Survey) -> Vec<Row> {
-        let shards = survey.view.shards.iter().enumerate();
-        let rows = shards.flat_map(|(place, shard)| {
+    pub fn rows(&self, status: &ClusterStatus) -> Vec<Row> {
+        let shards = status.view.shards.iter().enumerate();
+        let rows = shards.flat_map(|(index, shard)| {
             let mut members: Vec<&Member> = shard.members.iter().collect();
             members.sort_by_key(|member| member.role);
-            members.into_iter().map(move |member| (letter(place), member))
+            members.into_iter().map(move |member| (shard_letter(index), member))
         });
-        rows.map(|(shard, member)| self.row(shard, member, survey)).collect()
+        rows.map(|(shard, member)| self.row(shard, member, status)).collect()
     }
 
-    fn row(&self, shard: char, member: &Member, survey: &Survey) -> Row {
+    fn row(&self, shard: char, member: &Member, status: &ClusterStatus) -> Row {
         let mut row = Row {
             node: member.address.to_string(),
             shard,
             role: Some(member.role),
-            lag_entries: survey.lag(member),
+            lag_entries: status.lag(member),
             ..Row::default()
         };
         let Some(node) = self.nodes.get(&member.address) else { return row };
         let Ok(now) = &node.now else { return row };
         row.answers = true;
         row.memory_bytes = now.report.memory_bytes;
-        row.clients = number(&now.report.general, "connected_clients").unwrap_or(0);
+        row.clients = info_number(&now.report.server_info, "connected_clients").unwrap_or(0);
         let Some(before) = &node.before else { return row };
-        let spread = now.latency.since(&before.latency);
+        let distribution = now.latency.since(&before.latency);
         row.operations = rate(before, now, "total_commands_processed") as u64;
-        row.p50_us = spread.percentile(0.5);
-        row.p99_us = spread.percentile(0.99);
+        row.p50_us = distribution.percentile(0.5);
+        row.p99_us = distribution.percentile(0.99);
         let cpu = rate(before, now, "used_cpu_user") + rate(before, now, "used_cpu_sys");
         row.cpu_percent = (cpu * 100.0).round() as u64;
         row
@@ -168,24 +168,24 @@ impl Model {
     /// The sums over all nodes.
     pub fn totals(&self) -> Totals {
         let mut totals = Totals::default();
-        let mut spread = Spread::default();
+        let mut distribution = Distribution::default();
         for node in self.nodes.values() {
             let Ok(now) = &node.now else { continue };
-            totals.clients += number(&now.report.general, "connected_clients").unwrap_or(0);
+            totals.clients += info_number(&now.report.server_info, "connected_clients").unwrap_or(0);
             let Some(before) = &node.before else { continue };
             totals.operations += rate(before, now, "total_commands_processed") as u64;
             totals.bytes_in += rate(before, now, "total_net_input_bytes") as u64;
             totals.bytes_out += rate(before, now, "total_net_output_bytes") as u64;
-            spread.add(&now.latency.since(&before.latency));
+            distribution.add(&now.latency.since(&before.latency));
         }
-        totals.p50_us = spread.percentile(0.5);
-        totals.p99_us = spread.percentile(0.99);
+        totals.p50_us = distribution.percentile(0.5);
+        totals.p99_us = distribution.percentile(0.99);
         totals
     }
 
     /// Returns slots by descending CPU usage, or `None` if the nodes collect no slot statistics.
-    pub fn hot_slots(&self, survey: &Survey) -> Option<Vec<HotSlot>> {
-        let owners = survey.view.owners();
+    pub fn hot_slots(&self, status: &ClusterStatus) -> Option<Vec<HotSlot>> {
+        let owners = status.view.owners();
         let mut hot = Vec::new();
         let mut are_counted = false;
         for node in self.nodes.values() {
@@ -193,13 +193,13 @@ impl Model {
             let (Some(earlier), Some(slots)) = (&before.slots, &now.slots) else { continue };
             are_counted = true;
             let earlier: BTreeMap<u16, u64> = earlier.iter().copied().collect();
-            let seconds = now.report.asked.duration_since(before.report.asked).as_secs_f64();
+            let seconds = now.report.requested_at.duration_since(before.report.requested_at).as_secs_f64();
             for (slot, spent) in slots {
                 let spent = spent.saturating_sub(earlier.get(slot).copied().unwrap_or(*spent));
                 let owner = owners.get(usize::from(*slot)).copied().flatten();
                 if let Some(owner) = owner.filter(|_| spent > 0) {
                     let cpu_percent = spent as f64 / seconds / 10_000.0;
-                    hot.push(HotSlot { slot: *slot, shard: letter(owner), cpu_percent });
+                    hot.push(HotSlot { slot: *slot, shard: shard_letter(owner), cpu_percent });
                 }
             }
         }
@@ -208,21 +208,21 @@ impl Model {
     }
 
     /// Returns the biggest keys found, and the percentage of keys scanned so far.
-    pub fn big_keys(&self, survey: &Survey) -> (Vec<BigKey>, u64) {
+    pub fn big_keys(&self, status: &ClusterStatus) -> (Vec<BigKey>, u64) {
         let mut keys: Vec<BigKey> =
-            self.walks.values().flat_map(|walk| walk.biggest.clone()).collect();
+            self.scans.values().flat_map(|scan| scan.biggest.clone()).collect();
         keys.sort_by_key(|key| std::cmp::Reverse(key.bytes));
-        keys.truncate(KEPT);
-        let looked_at: f64 = self.walks.values().map(|walk| walk.part).sum();
-        let shards = survey.view.shards.len().max(1) as f64;
-        (keys, (looked_at / shards * 100.0).min(100.0) as u64)
+        keys.truncate(BIG_KEYS_MAX);
+        let scanned_percent: f64 = self.scans.values().map(|scan| scan.fraction).sum();
+        let shards = status.view.shards.len().max(1) as f64;
+        (keys, (scanned_percent / shards * 100.0).min(100.0) as u64)
     }
 }
 
 /// Returns the per-second increase of an `INFO` counter.
 fn rate(before: &Sample, now: &Sample, field: &str) -> f64 {
-    let read = |sample: &Sample| number::<f64>(&sample.report.general, field).unwrap_or(0.0);
-    let seconds = now.report.asked.duration_since(before.report.asked).as_secs_f64();
+    let read = |sample: &Sample| info_number::<f64>(&sample.report.server_info, field).unwrap_or(0.0);
+    let seconds = now.report.requested_at.duration_since(before.report.requested_at).as_secs_f64();
     if seconds == 0.0 { 0.0 } else { ((read(now) - read(before)) / seconds).max(0.0) }
 }
 
@@ -233,37 +233,37 @@ pub mod fixture {
     use std::time::Duration;
 
     use super::*;
-    use crate::survey::fixture::{survey, whole};
+    use crate::diagnostics::fixture::{status_from_view, healthy_view};
 
     /// Returns six nodes after two samples. The last node failed before the second one.
     pub fn busy() -> Model {
         let mut model = Model::default();
         let start = tokio::time::Instant::now();
         for second in [0_u64, 1] {
-            for (place, answer) in survey(whole()).answers.into_iter().enumerate() {
+            for (index, answer) in status_from_view(healthy_view()).nodes.into_iter().enumerate() {
                 let mut report = answer.report.expect("all answer");
-                report.asked = start + Duration::from_secs(second);
-                let count = |rate: u64| (second * rate * (10 - place as u64)).to_string();
+                report.requested_at = start + Duration::from_secs(second);
+                let count = |rate: u64| (second * rate * (10 - index as u64)).to_string();
                 for (name, rate) in [
                     ("total_commands_processed", 10_000),
                     ("total_net_input_bytes", 1 << 20),
                     ("total_net_output_bytes", 1 << 21),
                 ] {
-                    report.general.insert(name.into(), count(rate));
+                    report.server_info.insert(name.into(), count(rate));
                 }
-                report.general.insert("connected_clients".into(), "50".into());
-                report.general.insert("used_cpu_user".into(), format!("{}", second as f64 * 0.4));
-                let slots = Some(vec![(place as u16 * 3000, second * 20_000)]);
+                report.server_info.insert("connected_clients".into(), "50".into());
+                report.server_info.insert("used_cpu_user".into(), format!("{}", second as f64 * 0.4));
+                let slots = Some(vec![(index as u16 * 3000, second * 20_000)]);
                 let sample =
                     Sample { report, latency: super::super::latency::Histogram::default(), slots };
-                let is_lost = place == 5 && second == 1;
-                let told = if is_lost { Err("no answer".into()) } else { Ok(sample) };
-                model.take((answer.member.address, told));
+                let is_lost = index == 5 && second == 1;
+                let latest = if is_lost { Err("no answer".into()) } else { Ok(sample) };
+                model.record_sample((answer.member.address, latest));
             }
             model.advance();
         }
         let key = BigKey { bytes: 12 << 20, kind: "hash".into(), name: "carts".into() };
-        model.take_walk(("one".into(), Walk { part: 1.0, biggest: vec![key] }));
+        model.record_scan(("one".into(), BigKeyScan { fraction: 1.0, biggest: vec![key] }));
         model
     }
 }
@@ -275,8 +275,8 @@ mod tests {
     #[test]
     fn rates_are_differences() {
         let model = busy();
-        let survey = model.survey().expect("five nodes answer");
-        let rows = model.rows(&survey);
+        let status = model.cluster_status().expect("five nodes answer");
+        let rows = model.rows(&status);
         assert_eq!((rows[0].operations, rows[0].cpu_percent), (100_000, 40));
         assert_eq!((rows[5].answers, rows[5].shard), (false, 'B'));
         let totals = model.totals();
@@ -288,11 +288,11 @@ mod tests {
     #[test]
     fn slots_and_keys_are_ranked() {
         let model = busy();
-        let survey = model.survey().expect("five nodes answer");
-        let hot = model.hot_slots(&survey).expect("they are counted");
+        let status = model.cluster_status().expect("five nodes answer");
+        let hot = model.hot_slots(&status).expect("they are counted");
         assert_eq!(hot[0], HotSlot { slot: 0, shard: 'A', cpu_percent: 2.0 });
         assert_eq!((hot.len(), hot[4].shard), (5, 'B'));
-        let (keys, looked_at) = model.big_keys(&survey);
-        assert_eq!((keys[0].name.as_str(), looked_at), ("carts", 50));
+        let (keys, scanned_percent) = model.big_keys(&status);
+        assert_eq!((keys[0].name.as_str(), scanned_percent), ("carts", 50));
     }
 }

@@ -12,16 +12,16 @@ use ratatui::{
 
 use super::{
     model::{HotSlot, Row, Totals},
-    walk::BigKey,
+    big_keys::BigKey,
 };
 use crate::{
-    table::{bytes, grouped},
+    table::{format_bytes, format_count},
     view::Role,
 };
 
 /// The sort order of the node table.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Order {
+pub enum SortOrder {
     /// By shard, leaders first.
     #[default]
     Shard,
@@ -33,7 +33,7 @@ pub enum Order {
     Lag,
 }
 
-impl Order {
+impl SortOrder {
     /// Returns the following order, wrapping around.
     pub fn next(self) -> Self {
         match self {
@@ -70,7 +70,7 @@ pub struct Screen {
     /// The one-line cluster summary.
     pub summary: String,
     /// Whether the cluster is degraded or broken.
-    pub is_ill: bool,
+    pub is_unhealthy: bool,
     pub totals: Totals,
     /// Operations per second, the newest last.
     pub history: Vec<u64>,
@@ -79,8 +79,8 @@ pub struct Screen {
     pub hot_slots: Option<Vec<HotSlot>>,
     pub big_keys: Vec<BigKey>,
     /// The percentage of keys that the big key scans have covered.
-    pub looked_at: u64,
-    pub order: Order,
+    pub scanned_percent: u64,
+    pub order: SortOrder,
     /// The number of node rows scrolled out of view.
     pub scrolled: usize,
     /// Updates are suspended.
@@ -101,7 +101,7 @@ impl Widget for &Screen {
         ])
         .areas(area);
         let summary = Line::from(self.summary.as_str()).bold();
-        (if self.is_ill { summary.red() } else { summary }).render(areas[0], buffer);
+        (if self.is_unhealthy { summary.red() } else { summary }).render(areas[0], buffer);
         self.draw_totals(areas[1], buffer);
         self.draw_nodes(areas[2], buffer);
         let [left, _, right] = Layout::horizontal([
@@ -124,15 +124,15 @@ impl Screen {
         let lines = [
             format!(
                 "{} operations/s, p50 {}, p99 {}",
-                grouped(totals.operations),
+                format_count(totals.operations),
                 with_unit(totals.p50_us),
                 with_unit(totals.p99_us)
             ),
             format!(
                 "{}/s in, {}/s out, {} clients",
-                bytes(totals.bytes_in),
-                bytes(totals.bytes_out),
-                grouped(totals.clients)
+                format_bytes(totals.bytes_in),
+                format_bytes(totals.bytes_out),
+                format_count(totals.clients)
             ),
         ];
         for (line, row) in lines.into_iter().zip(text.rows()) {
@@ -145,9 +145,9 @@ impl Screen {
 
     fn draw_nodes(&self, area: Rect, buffer: &mut Buffer) {
         let heading = ["NODE", "S", "ROLE", "OPS/S", "P50 MS", "P99 MS", "MEMORY", "CPU", "LAG"];
-        let cells = heading.iter().enumerate().map(|(place, name)| {
+        let cells = heading.iter().enumerate().map(|(index, name)| {
             let line = Line::from(*name);
-            Cell::from(if place > 2 { line.right_aligned() } else { line })
+            Cell::from(if index > 2 { line.right_aligned() } else { line })
         });
         let widths = [
             Constraint::Min(15),
@@ -183,14 +183,14 @@ impl Screen {
     }
 
     fn draw_big_keys(&self, area: Rect, buffer: &mut Buffer) {
-        let title = match self.looked_at {
+        let title = match self.scanned_percent {
             100 => "BIG KEYS".to_owned(),
             percent => format!("BIG KEYS  {percent} % scanned"),
         };
         let width = usize::from(area.width);
         let mut lines = vec![Line::from(format!("{title:<width$}")).style(HEADING)];
         lines.extend(self.big_keys.iter().map(|key| {
-            Line::from(format!("{:>9}  {:<6} {}", bytes(key.bytes), key.kind, key.name))
+            Line::from(format!("{:>9}  {:<6} {}", format_bytes(key.bytes), key.kind, key.name))
         }));
         draw_lines(lines, area, buffer);
     }
@@ -223,12 +223,12 @@ fn draw_node(row: &Row) -> TableRow<'static> {
         Some(Role::Leader) => ("leader", Style::new().bold()),
         _ => ("follower", Style::new()),
     };
-    let lag = row.lag_entries.map_or_else(String::new, grouped);
+    let lag = row.lag_entries.map_or_else(String::new, format_count);
     let numbers = [
-        grouped(row.operations),
+        format_count(row.operations),
         milliseconds(row.p50_us),
         milliseconds(row.p99_us),
-        bytes(row.memory_bytes),
+        format_bytes(row.memory_bytes),
         format!("{} %", row.cpu_percent),
         lag,
     ];
@@ -246,7 +246,7 @@ fn milliseconds(microseconds: Option<u64>) -> String {
     match microseconds {
         None => "-".into(),
         Some(us @ 0..10_000) => format!("{:.2}", us as f64 / 1000.0),
-        Some(us) => grouped(us / 1000),
+        Some(us) => format_count(us / 1000),
     }
 }
 
@@ -266,11 +266,11 @@ mod tests {
     use super::{super::model::fixture::busy, *};
 
     fn screen() -> Screen {
-        super::super::look(&busy()).expect("some nodes answer")
+        super::super::build_screen(&busy()).expect("some nodes answer")
     }
 
     #[test]
-    fn a_small_terminal_holds_what_matters() {
+    fn default_terminal_shows_all_sections() {
         let text = text(&screen(), 80, 24);
         let lines: Vec<&str> = text.lines().collect();
         assert_eq!(lines.len(), 24);
@@ -287,7 +287,7 @@ mod tests {
     }
 
     #[test]
-    fn every_size_is_drawn() {
+    fn any_terminal_size_renders() {
         for (width, height) in [(1, 1), (20, 5), (80, 10), (200, 60)] {
             assert_eq!(text(&screen(), width, height).lines().count(), usize::from(height));
         }
@@ -296,7 +296,7 @@ mod tests {
     #[test]
     fn nodes_are_sorted_and_scrolled() {
         let mut screen = screen();
-        screen.order = Order::Operations;
+        screen.order = SortOrder::Operations;
         screen.rows.reverse();
         assert!(text(&screen, 80, 24).contains("\n127.0.0.1:7000"));
         screen.scrolled = 99;
@@ -308,7 +308,7 @@ mod tests {
     }
 
     #[test]
-    fn a_duration_is_short() {
+    fn durations_are_formatted_compactly() {
         let texts = [None, Some(66), Some(9999), Some(12_345)].map(milliseconds);
         assert_eq!(texts, ["-", "0.07", "10.00", "12"]);
     }

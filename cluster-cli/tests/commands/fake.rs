@@ -16,49 +16,49 @@ use tokio::{
     task::JoinHandle,
 };
 
-use crate::moves::{Move, give};
+use crate::fake_migrations::{FakeJob, transfer_slots};
 
 /// How a fake node responds to a plan.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Manner {
+pub enum PlanBehavior {
     /// Accepts the plan and replies.
-    Good,
+    Accept,
     /// Accepts the plan but closes the connection before replying, once.
-    Abrupt,
+    Disconnect,
     /// Replies with an error.
-    Stubborn,
+    Reject,
 }
 
 #[derive(Debug, Default)]
 struct State {
     plans: BTreeMap<NodeId, Plan>,
     leaders: BTreeMap<String, NodeId>,
-    manners: BTreeMap<NodeId, Manner>,
+    behaviors: BTreeMap<NodeId, PlanBehavior>,
     ports: BTreeMap<NodeId, u16>,
     /// The newest first.
-    moves: Vec<Move>,
+    moves: Vec<FakeJob>,
     drained: Option<NodeId>,
     killed: Vec<NodeId>,
 }
 
 /// A set of fake nodes that share one cluster state.
-pub struct Fakes {
+pub struct FakeNodes {
     state: Arc<Mutex<State>>,
     tasks: Vec<JoinHandle<()>>,
     ports: Vec<u16>,
 }
 
-impl Fakes {
+impl FakeNodes {
     /// Starts one empty node per behavior, on free ports.
-    pub async fn start(manners: &[Manner]) -> Self {
+    pub async fn start(behaviors: &[PlanBehavior]) -> Self {
         let state = Arc::new(Mutex::new(State::default()));
         let (mut tasks, mut ports) = (Vec::new(), Vec::new());
-        for (place, manner) in manners.iter().enumerate() {
+        for (index, behavior) in behaviors.iter().enumerate() {
             let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
             let port = listener.local_addr().expect("it is bound").port();
-            let id = NodeId::new([place as u8 + 1; 20]);
+            let id = NodeId::new([index as u8 + 1; 20]);
             let mut known = state.lock().expect("no test panics while it holds the state");
-            known.manners.insert(id, *manner);
+            known.behaviors.insert(id, *behavior);
             known.ports.insert(id, port);
             drop(known);
             tasks.push(tokio::spawn(serve(listener, id, state.clone())));
@@ -67,8 +67,8 @@ impl Fakes {
         Self { state, tasks, ports }
     }
 
-    pub fn address(&self, place: usize) -> String {
-        format!("127.0.0.1:{}", self.ports[place])
+    pub fn address(&self, index: usize) -> String {
+        format!("127.0.0.1:{}", self.ports[index])
     }
 
     /// Runs `create --yes` with all nodes.
@@ -78,7 +78,7 @@ impl Fakes {
 
     /// Runs `create --yes` with the first `count` nodes.
     pub async fn create_of(&self, count: usize, options: &[&str]) -> Output {
-        let addresses: Vec<String> = (0..count).map(|place| self.address(place)).collect();
+        let addresses: Vec<String> = (0..count).map(|index| self.address(index)).collect();
         let nodes = addresses.iter().map(String::as_str);
         let command: Vec<&str> = ["create", "--yes"].into_iter().chain(nodes).collect();
         cluster_cli(&[&command, options].concat()).await
@@ -90,11 +90,11 @@ impl Fakes {
     }
 
     /// Stops answering on one node; connections to it are refused from now on.
-    pub async fn kill(&mut self, place: usize) {
-        let id = NodeId::new([place as u8 + 1; 20]);
+    pub async fn kill(&mut self, index: usize) {
+        let id = NodeId::new([index as u8 + 1; 20]);
         self.state.lock().expect("no test panics while it holds the state").killed.push(id);
-        self.tasks[place].abort();
-        let ended = (&mut self.tasks[place]).await;
+        self.tasks[index].abort();
+        let ended = (&mut self.tasks[index]).await;
         assert!(ended.is_err_and(|error| error.is_cancelled()), "the node served until now");
     }
 }
@@ -121,16 +121,16 @@ async fn serve(listener: TcpListener, id: NodeId, state: Arc<Mutex<State>>) {
     let mut connections = tokio::task::JoinSet::new();
     loop {
         let (stream, _) = listener.accept().await.expect("accepting on loopback succeeds");
-        connections.spawn(converse(stream, id, state.clone()));
+        connections.spawn(handle_connection(stream, id, state.clone()));
     }
 }
 
-async fn converse(stream: TcpStream, id: NodeId, state: Arc<Mutex<State>>) {
+async fn handle_connection(stream: TcpStream, id: NodeId, state: Arc<Mutex<State>>) {
     let mut stream = BufReader::new(stream);
     while let Some(command) = read_command(&mut stream).await {
-        let words: Vec<&str> = command.iter().map(String::as_str).collect();
+        let args: Vec<&str> = command.iter().map(String::as_str).collect();
         let reply =
-            state.lock().expect("no test panics while it holds the state").answer(id, &words);
+            state.lock().expect("no test panics while it holds the state").answer(id, &args);
         let Some(reply) = reply else { return };
         if stream.get_mut().write_all(reply.as_bytes()).await.is_err() {
             return;
@@ -176,11 +176,11 @@ impl State {
             }
             ["CLUSTER", "PLANKEY"] => bulk(&plan_key(id).public()),
             ["CLUSTER", "FORM", sealed] => return self.form(id, sealed),
-            ["CLUSTER", "MIGRATESLOTS", words @ ..] => self.migrate(id, words),
+            ["CLUSTER", "MIGRATESLOTS", args @ ..] => self.migrate(id, args),
             ["CLUSTER", "MIGRATION", "STATUS", "ALL"] => self.moves(),
             ["CLUSTER", "MIGRATION", verb, "ID", name] => {
                 let found = self.moves.iter_mut().find(|one| one.id == *name);
-                found.expect("cluster-cli names only existing jobs").take(verb);
+                found.expect("cluster-cli names only existing jobs").apply(verb);
                 "+OK\r\n".into()
             }
             ["CLUSTER", "INVITE", node, _, port, bus_port, home @ ..] => {
@@ -199,8 +199,8 @@ impl State {
                 let plan = &self.plans[&id];
                 let home = plan.shards.iter().find(|shard| shard.members.contains(&id));
                 let home = home.expect("it is in its plan");
-                let heir = home.members.iter().find(|member| **member != id);
-                self.leaders.insert(home.id.to_string(), *heir.expect("there is another"));
+                let successor = home.members.iter().find(|member| **member != id);
+                self.leaders.insert(home.id.to_string(), *successor.expect("there is another"));
                 self.drained = Some(id);
                 "+OK\r\n".into()
             }
@@ -240,8 +240,8 @@ impl State {
         assert!(!sealed.contains("secret"), "the plan must not be sent in plaintext");
         let plan = plan_key(id).read(sealed.as_bytes()).expect("the tool sends a valid plan");
         assert!(plan.secret.is_some(), "a cluster made by the tool has a secret");
-        let manner = self.manners[&id];
-        if manner == Manner::Stubborn {
+        let behavior = self.behaviors[&id];
+        if behavior == PlanBehavior::Reject {
             return Some("-ERR I would rather not\r\n".into());
         }
         for shard in &plan.shards {
@@ -250,8 +250,8 @@ impl State {
         if let Some(earlier) = self.plans.insert(id, plan.clone()) {
             assert_eq!(earlier.cluster_id, plan.cluster_id, "one node, one cluster");
         }
-        self.manners.insert(id, Manner::Good);
-        (manner == Manner::Good).then(|| "+OK\r\n".into())
+        self.behaviors.insert(id, PlanBehavior::Accept);
+        (behavior == PlanBehavior::Accept).then(|| "+OK\r\n".into())
     }
 
     /// Applies a change to every node's plan.
@@ -259,18 +259,18 @@ impl State {
         self.plans.values_mut().for_each(change);
     }
 
-    fn migrate(&mut self, id: NodeId, words: &[&str]) -> String {
-        let begun = Move::read(words, &self.plans[&id], self.moves.len());
+    fn migrate(&mut self, id: NodeId, args: &[&str]) -> String {
+        let begun = FakeJob::read(args, &self.plans[&id], self.moves.len());
         self.moves.splice(..0, begun);
         "+OK\r\n".into()
     }
 
     /// Advances every job by one step and returns the status reply.
     fn moves(&mut self) -> String {
-        for place in 0..self.moves.len() {
-            if self.moves[place].advance() {
-                let one = self.moves[place].clone();
-                self.change(|plan| give(plan, &one));
+        for index in 0..self.moves.len() {
+            if self.moves[index].advance() {
+                let one = self.moves[index].clone();
+                self.change(|plan| transfer_slots(plan, &one));
             }
         }
         let moves: String = self.moves.iter().map(|one| map(&one.fields())).collect();
@@ -291,24 +291,24 @@ impl State {
             _ => panic!("unexpected arguments {home:?}"),
         };
         let number = |text: &str| text.parse::<u16>().expect("a port");
-        let guest = json!({
+        let invitee = json!({
             "id": node, "host": "127.0.0.1", "port": number(port), "bus_port": number(bus_port),
             "shard": shard,
         });
         self.change(|plan| {
-            let guest: quoris_topology::Node =
-                serde_json::from_value(guest.clone()).expect("it is a node");
-            if plan.node(guest.id).is_some() {
+            let invitee: quoris_topology::Node =
+                serde_json::from_value(invitee.clone()).expect("it is a node");
+            if plan.node(invitee.id).is_some() {
                 return;
             }
-            match plan.shards.iter_mut().find(|other| other.id == guest.shard) {
-                Some(shard) => shard.members.push(guest.id),
+            match plan.shards.iter_mut().find(|other| other.id == invitee.shard) {
+                Some(shard) => shard.members.push(invitee.id),
                 None => plan.shards.push(
                     serde_json::from_value(json!({ "id": shard, "slots": [], "members": [node] }))
                         .expect("it is a shard"),
                 ),
             }
-            plan.nodes.push(guest);
+            plan.nodes.push(invitee);
         });
         bulk(&self.plans[&id].sealed(key, [7; 32]).expect("the tool passes the key on"))
     }
@@ -348,8 +348,8 @@ fn event(at_ms: u64, is_shared: bool, name: &str, port: u16) -> String {
 }
 
 fn map(fields: &[(&str, String)]) -> String {
-    let words: String = fields.iter().map(|(name, value)| bulk(name) + &bulk(value)).collect();
-    format!("*{}\r\n{words}", fields.len() * 2)
+    let args: String = fields.iter().map(|(name, value)| bulk(name) + &bulk(value)).collect();
+    format!("*{}\r\n{args}", fields.len() * 2)
 }
 
 fn shard(id: &str, slots: &[SlotRange], members: &[(NodeId, u16, bool)]) -> String {

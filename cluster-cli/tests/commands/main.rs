@@ -1,11 +1,11 @@
 //! Runs the `cluster-cli` binary against fake nodes, and checks its output, exit codes and handling
 //! of failures.
 
-mod elastic;
+mod scaling;
 mod fake;
-mod moves;
+mod fake_migrations;
 
-use fake::{Fakes, Manner, cluster_cli, text};
+use fake::{FakeNodes, PlanBehavior, cluster_cli, text};
 use serde_json::Value;
 
 fn json(output: &std::process::Output) -> Value {
@@ -15,7 +15,7 @@ fn json(output: &std::process::Output) -> Value {
 
 #[tokio::test]
 async fn empty_nodes_become_one_cluster() {
-    let nodes = Fakes::start(&[Manner::Good; 6]).await;
+    let nodes = FakeNodes::start(&[PlanBehavior::Accept; 6]).await;
     let output = nodes.create(&["--replicas", "2"]).await;
     assert_eq!(output.status.code(), Some(0), "{}", text(&output));
     assert_eq!(nodes.formed_count(), 6);
@@ -27,7 +27,7 @@ async fn empty_nodes_become_one_cluster() {
 
 #[tokio::test]
 async fn a_second_create_changes_nothing_and_succeeds() {
-    let nodes = Fakes::start(&[Manner::Good; 3]).await;
+    let nodes = FakeNodes::start(&[PlanBehavior::Accept; 3]).await;
     let first = json(&nodes.create(&["--json"]).await);
     assert_eq!(first["formed"], true);
     let second = nodes.create(&["--json"]).await;
@@ -38,16 +38,16 @@ async fn a_second_create_changes_nothing_and_succeeds() {
 }
 
 #[tokio::test]
-async fn a_connection_that_breaks_after_the_plan_was_taken_is_no_failure() {
-    let nodes = Fakes::start(&[Manner::Good, Manner::Abrupt, Manner::Abrupt]).await;
+async fn disconnect_after_accepting_plan_is_retried() {
+    let nodes = FakeNodes::start(&[PlanBehavior::Accept, PlanBehavior::Disconnect, PlanBehavior::Disconnect]).await;
     let output = nodes.create(&[]).await;
     assert_eq!(output.status.code(), Some(0), "{}", text(&output));
     assert_eq!(nodes.formed_count(), 3);
 }
 
 #[tokio::test]
-async fn a_node_that_refuses_the_plan_is_named() {
-    let nodes = Fakes::start(&[Manner::Good, Manner::Stubborn, Manner::Good]).await;
+async fn node_that_rejects_plan_is_reported() {
+    let nodes = FakeNodes::start(&[PlanBehavior::Accept, PlanBehavior::Reject, PlanBehavior::Accept]).await;
     let output = nodes.create(&[]).await;
     assert_eq!(output.status.code(), Some(5), "{}", text(&output));
     let printed = text(&output);
@@ -61,8 +61,8 @@ async fn a_node_that_refuses_the_plan_is_named() {
 }
 
 #[tokio::test]
-async fn nothing_happens_without_a_yes_or_in_a_dry_run() {
-    let nodes = Fakes::start(&[Manner::Good; 3]).await;
+async fn create_needs_confirmation_and_dry_run_changes_nothing() {
+    let nodes = FakeNodes::start(&[PlanBehavior::Accept; 3]).await;
     let addresses = [nodes.address(0), nodes.address(1), nodes.address(2)];
     let [a, b, c] = addresses.each_ref().map(String::as_str);
     let unasked = cluster_cli(&["create", a, b, c]).await;
@@ -75,8 +75,8 @@ async fn nothing_happens_without_a_yes_or_in_a_dry_run() {
 }
 
 #[tokio::test]
-async fn check_tells_degraded_from_broken() {
-    let mut nodes = Fakes::start(&[Manner::Good; 3]).await;
+async fn check_distinguishes_degraded_from_broken() {
+    let mut nodes = FakeNodes::start(&[PlanBehavior::Accept; 3]).await;
     nodes.create(&[]).await;
     let check = async |seed: &str| cluster_cli(&["check", seed]).await;
     assert_eq!(check(&nodes.address(0)).await.status.code(), Some(0));
@@ -92,8 +92,8 @@ async fn check_tells_degraded_from_broken() {
 }
 
 #[tokio::test]
-async fn a_follower_takes_over_and_a_leader_has_nothing_to_take() {
-    let nodes = Fakes::start(&[Manner::Good; 3]).await;
+async fn failover_promotes_follower_and_rejects_leader() {
+    let nodes = FakeNodes::start(&[PlanBehavior::Accept; 3]).await;
     nodes.create(&[]).await;
     let moved = cluster_cli(&["failover", "--yes", "--json", &nodes.address(1)]).await;
     assert_eq!(moved.status.code(), Some(0), "{}", text(&moved));
@@ -103,8 +103,8 @@ async fn a_follower_takes_over_and_a_leader_has_nothing_to_take() {
 }
 
 #[tokio::test]
-async fn the_nodes_tell_one_story() {
-    let mut nodes = Fakes::start(&[Manner::Good; 3]).await;
+async fn log_events_merges_and_deduplicates() {
+    let mut nodes = FakeNodes::start(&[PlanBehavior::Accept; 3]).await;
     nodes.create(&[]).await;
     let events = async |options: &[&str]| {
         cluster_cli(&[&["log", "events", &nodes.address(0)], options].concat()).await
@@ -112,11 +112,11 @@ async fn the_nodes_tell_one_story() {
     let output = events(&["--json"]).await;
     assert_eq!(output.status.code(), Some(0), "{}", text(&output));
     let lines = text(&output);
-    let events_told: Vec<Value> =
+    let printed_events: Vec<Value> =
         lines.lines().map(|line| serde_json::from_str(line).expect("JSON")).collect();
-    let names: Vec<_> = events_told.iter().map(|event| &event["details"]["event"]).collect();
+    let names: Vec<_> = printed_events.iter().map(|event| &event["details"]["event"]).collect();
     assert_eq!(names, ["started", "started", "started", "node-lost"]);
-    assert_eq!(events_told[3]["time"], "1970-01-01T00:00:02.001Z");
+    assert_eq!(printed_events[3]["time"], "1970-01-01T00:00:02.001Z");
     assert_eq!(events(&["--since", "yesterday"]).await.status.code(), Some(2));
 
     nodes.kill(2).await;
@@ -128,7 +128,7 @@ async fn the_nodes_tell_one_story() {
 }
 
 #[tokio::test]
-async fn a_reader_that_goes_away_is_no_failure() {
+async fn closed_stdout_is_not_an_error() {
     let script = "\"$0\" completions bash | head -n 1; exit \"${PIPESTATUS[0]}\"";
     let tool = env!("CARGO_BIN_EXE_cluster-cli");
     let mut command = tokio::process::Command::new("bash");

@@ -25,14 +25,14 @@ type Family = (&'static Metric, Vec<(Labels, Value)>);
 type Labels = Vec<(&'static str, String)>;
 
 /// Renders the samples of each node, labeled with the node's port.
-pub(crate) fn text(nodes: impl IntoIterator<Item = (u16, Vec<Sample>)>) -> String {
+pub(crate) fn render(nodes: impl IntoIterator<Item = (u16, Vec<Sample>)>) -> String {
     let mut exposition = Exposition::default();
     for (port, samples) in nodes {
         for Sample { metric, labels, value } in samples {
             let labels = labels.into_iter().map(|(name, value)| (name, escape(&value)));
             let labels = std::iter::once(("port", port.to_string())).chain(labels).collect();
-            let (_, told) = exposition.0.entry(metric.name).or_insert((metric, Vec::new()));
-            told.push((labels, value));
+            let (_, series) = exposition.0.entry(metric.name).or_insert((metric, Vec::new()));
+            series.push((labels, value));
         }
     }
     let (mut registry, mut text) = (Registry::default(), String::new());
@@ -49,14 +49,14 @@ fn escape(value: &str) -> String {
 
 impl Collector for Exposition {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> Result<(), fmt::Error> {
-        for (metric, told) in self.0.values() {
+        for (metric, series) in self.0.values() {
             let kind = match metric.kind {
                 Kind::Gauge => MetricType::Gauge,
                 Kind::Counter => MetricType::Counter,
                 Kind::Histogram => MetricType::Histogram,
             };
             let mut family = encoder.encode_descriptor(metric.name, metric.help, None, kind)?;
-            for (labels, value) in told {
+            for (labels, value) in series {
                 sample(metric.kind, value, family.encode_family(labels)?)?;
             }
         }
@@ -86,7 +86,7 @@ mod tests {
     const TIMES: Metric = Metric { name: "times", kind: Kind::Histogram, help: "Durations" };
 
     #[test]
-    fn a_metric_is_told_once_for_all_nodes() {
+    fn samples_of_all_nodes_share_one_metric_family() {
         let clients =
             |count| Sample { metric: &CLIENTS, labels: Vec::new(), value: Value::Number(count) };
         let calls = Sample {
@@ -114,6 +114,6 @@ times_bucket{le="2.0",port="7001"} 2
 times_bucket{le="+Inf",port="7001"} 3
 # EOF
 "#;
-        assert_eq!(text(nodes), expected);
+        assert_eq!(render(nodes), expected);
     }
 }

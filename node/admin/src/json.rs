@@ -13,7 +13,7 @@ use serde::ser::{SerializeMap as _, SerializeSeq as _};
 use serde::{Serialize, Serializer};
 
 /// Integers up to this size are exact in JavaScript.
-const EXACT: u64 = 1 << 53;
+const SAFE_INTEGER_MAX: u64 = 1 << 53;
 
 /// Serializes a reply as described in the module documentation.
 pub(crate) struct Json<'a>(pub(crate) &'a Reply);
@@ -23,7 +23,7 @@ impl Serialize for Json<'_> {
         match self.0 {
             Reply::Simple(text) => tagged(serializer, "status", text),
             Reply::Error(text) => tagged(serializer, "error", text),
-            Reply::Integer(number) if number.unsigned_abs() <= EXACT => {
+            Reply::Integer(number) if number.unsigned_abs() <= SAFE_INTEGER_MAX => {
                 serializer.serialize_i64(*number)
             }
             Reply::Integer(number) => serializer.collect_str(number),
@@ -31,7 +31,7 @@ impl Serialize for Json<'_> {
             Reply::Double(number) => serializer.collect_str(number),
             Reply::BigNumber(text) => serializer.serialize_str(text),
             Reply::Bulk(bytes) | Reply::Verbatim(_, bytes) => {
-                serializer.serialize_str(&readable(bytes))
+                serializer.serialize_str(&escape_invalid_utf8(bytes))
             }
             Reply::Null => serializer.serialize_none(),
             Reply::Boolean(truth) => serializer.serialize_bool(*truth),
@@ -66,7 +66,7 @@ fn tagged<S: Serializer>(
     map.end()
 }
 
-fn readable(bytes: &[u8]) -> String {
+fn escape_invalid_utf8(bytes: &[u8]) -> String {
     let mut text = String::with_capacity(bytes.len());
     for chunk in bytes.utf8_chunks() {
         text.push_str(chunk.valid());
@@ -80,7 +80,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn replies_are_json() {
+    fn replies_serialize_to_json() {
         let bulk = |text: &str| Reply::Bulk(text.into());
         let table = [
             (Reply::Simple("OK".into()), r#"{"status":"OK"}"#),

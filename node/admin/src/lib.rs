@@ -15,16 +15,16 @@
 //! The [`telemetry`] module pushes the same metrics, plus logs and traces, to an OpenTelemetry
 //! collector.
 
-mod board;
+mod node_registry;
 mod connections;
-mod door;
+mod api;
 mod exposition;
-mod guard;
+mod csrf;
 mod json;
-mod page;
+mod assets;
 mod server;
-mod speak;
+mod resp_client;
 pub mod telemetry;
 
-pub use self::board::{Board, Seat};
+pub use self::node_registry::{NodeRegistry, Registration};
 pub use self::server::serve;

@@ -23,10 +23,10 @@ use quoris_consensus::{Tcp, Transport as _};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::timeout;
 
-use crate::board::{Asker, Board, Denied, Told};
+use crate::node_registry::{Requester, NodeRegistry, Denied, NodeStatus};
 use crate::connections::{Connection, Connections};
-use crate::door::{Answer, Door, Secret, problem};
-use crate::{exposition, guard, page};
+use crate::api::{ApiResponse, Api, TokenSource, error_response};
+use crate::{exposition, csrf, assets};
 
 /// Limit on a connection's lifetime: the longest dashboard command, and time to read its reply.
 const CONNECTION_TIMEOUT: Duration = Duration::from_secs(90);
@@ -37,16 +37,16 @@ const BODY_BYTES_MAX: usize = 1 << 20;
 /// Limit on the body of a request without a session.
 const LOGIN_BYTES_MAX: usize = 32 << 10;
 /// Delay after a failed `accept`, for example when file descriptors are exhausted.
-const REST: Duration = Duration::from_millis(100);
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 const PLAIN: &str = "text/plain; charset=utf-8";
 
-type Reply = Response<Full<Bytes>>;
+type HttpResponse = Response<Full<Bytes>>;
 
 /// State shared by all request handlers.
-struct Desk {
-    board: Board,
-    door: Arc<Door>,
+struct AppState {
+    registry: NodeRegistry,
+    api: Arc<Api>,
     connections: Arc<Connections>,
 }
 
@@ -62,44 +62,44 @@ struct Desk {
 pub fn serve(
     addresses: &[(IpAddr, bool)],
     port: u16,
-    board: &Board,
+    registry: &NodeRegistry,
     descriptors: usize,
-    secret: Secret,
+    token_source: TokenSource,
 ) -> io::Result<Vec<SocketAddr>> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let mut listeners = Vec::new();
-    for (address, may_miss) in addresses {
+    for (address, is_optional) in addresses {
         match runtime.block_on(Tcp.bind((*address, port).into())) {
             Ok(listener) => listeners.push(listener),
-            Err(_) if *may_miss => {}
+            Err(_) if *is_optional => {}
             Err(error) => return Err(error),
         }
     }
     let bound = listeners.iter().map(TcpListener::local_addr).collect();
     let outbound = (descriptors / 3).max(1);
-    let desk = Arc::new(Desk {
-        board: board.clone(),
-        door: Arc::new(Door::new(board.clone(), secret, outbound)),
+    let state = Arc::new(AppState {
+        registry: registry.clone(),
+        api: Arc::new(Api::new(registry.clone(), token_source, outbound)),
         connections: Connections::new(descriptors.saturating_sub(outbound)),
     });
     for listener in listeners {
-        runtime.spawn(accept(listener, Arc::clone(&desk)));
+        runtime.spawn(accept(listener, Arc::clone(&state)));
     }
     let thread = std::thread::Builder::new().name("admin".to_owned());
     thread.spawn(move || runtime.block_on(std::future::pending::<()>()))?;
     bound
 }
 
-async fn accept(mut listener: TcpListener, desk: Arc<Desk>) {
+async fn accept(mut listener: TcpListener, state: Arc<AppState>) {
     loop {
         let Ok((stream, peer)) = Tcp::accept(&mut listener).await else {
-            tokio::time::sleep(REST).await;
+            tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
             continue;
         };
-        let (connection, desk) = (desk.connections.admit(peer.ip()), Arc::clone(&desk));
+        let (connection, state) = (state.connections.admit(peer.ip()), Arc::clone(&state));
         tokio::spawn(async move {
             tokio::select! {
-                _ = timeout(CONNECTION_TIMEOUT, talk(stream, peer, &connection, &desk)) => {}
+                _ = timeout(CONNECTION_TIMEOUT, serve_connection(stream, peer, &connection, &state)) => {}
                 () = connection.evicted() => {}
             }
         });
@@ -109,9 +109,9 @@ async fn accept(mut listener: TcpListener, desk: Arc<Desk>) {
 }
 
 /// Serves one request. Without keep-alive, no peer can hold a connection beyond the timeouts.
-async fn talk(stream: TcpStream, peer: SocketAddr, connection: &Connection, desk: &Desk) {
+async fn serve_connection(stream: TcpStream, peer: SocketAddr, connection: &Connection, state: &AppState) {
     let service = service_fn(async |request| {
-        Ok::<_, Infallible>(answer(request, peer, connection, desk).await)
+        Ok::<_, Infallible>(route_request(request, peer, connection, state).await)
     });
     let served = http1::Builder::new()
         .timer(TokioTimer::new())
@@ -124,30 +124,30 @@ async fn talk(stream: TcpStream, peer: SocketAddr, connection: &Connection, desk
     }
 }
 
-async fn answer(
+async fn route_request(
     request: Request<Incoming>,
     peer: SocketAddr,
     connection: &Connection,
-    desk: &Desk,
-) -> Reply {
+    state: &AppState,
+) -> HttpResponse {
     let is_get = matches!(*request.method(), Method::GET | Method::HEAD);
     match request.uri().path() {
         path if path.starts_with("/api/") && request.method() == Method::POST => {
-            let (status, json) = act(request, peer, connection, &desk.door).await;
+            let (status, json) = handle_api_request(request, peer, connection, &state.api).await;
             reply(status, "application/json", json)
         }
         _ if !is_get => reply(StatusCode::METHOD_NOT_ALLOWED, PLAIN, "method not allowed\n"),
-        _ if guard::is_cross_origin(request.headers()) => {
+        _ if csrf::is_cross_origin(request.headers()) => {
             reply(StatusCode::FORBIDDEN, PLAIN, "cross-origin requests are not allowed\n")
         }
         "/metrics" => {
             let credentials = credentials(&request);
-            let host = guard::dns_name(request.headers()).map(str::to_owned);
-            metrics(&desk.board, &Asker { peer: peer.ip(), host, credentials }).await
+            let host = csrf::dns_name(request.headers()).map(str::to_owned);
+            metrics(&state.registry, &Requester { peer: peer.ip(), host, credentials }).await
         }
         "/healthz" => reply(StatusCode::OK, PLAIN, "ok\n"),
-        "/readyz" => readiness(&desk.board, request.uri().query()).await,
-        path => match page::find(path) {
+        "/readyz" => readiness(&state.registry, request.uri().query()).await,
+        path => match assets::find(path) {
             Some((kind, content)) => reply(StatusCode::OK, kind, content),
             None => reply(StatusCode::NOT_FOUND, PLAIN, "not found\n"),
         },
@@ -155,22 +155,22 @@ async fn answer(
 }
 
 /// Handles a `POST` to `/api/…`.
-async fn act(
+async fn handle_api_request(
     request: Request<Incoming>,
     peer: SocketAddr,
     connection: &Connection,
-    door: &Arc<Door>,
-) -> Answer {
-    if guard::is_foreign(request.headers()) {
-        return problem(StatusCode::FORBIDDEN, "cross-site requests are not allowed");
+    api: &Arc<Api>,
+) -> ApiResponse {
+    if csrf::may_be_cross_site(request.headers()) {
+        return error_response(StatusCode::FORBIDDEN, "cross-site requests are not allowed");
     }
     let (head, body) = request.into_parts();
-    let session = head.headers.get(guard::SESSION).and_then(|value| value.to_str().ok());
+    let session = head.headers.get(csrf::SESSION_HEADER).and_then(|value| value.to_str().ok());
     let session = session.unwrap_or_default();
-    let (host, user) = (guard::dns_name(&head.headers), door.user_of(session));
+    let (host, user) = (csrf::dns_name(&head.headers), api.user_of(session));
     let mut body_bytes_max = LOGIN_BYTES_MAX;
     if let Some(user) = user {
-        if let Err(refusal) = door.check_host(host, &user).await {
+        if let Err(refusal) = api.check_host(host, &user).await {
             return refusal;
         }
         connection.promote().await;
@@ -178,36 +178,36 @@ async fn act(
     }
     let body = timeout(BODY_TIMEOUT, Limited::new(body, body_bytes_max).collect()).await;
     let Ok(Ok(body)) = body else {
-        return problem(StatusCode::BAD_REQUEST, "the request body is too large or incomplete");
+        return error_response(StatusCode::BAD_REQUEST, "the request body is too large or incomplete");
     };
     let body = body.to_bytes();
     match head.uri.path() {
-        "/api/login" => door.login(&body, peer, host).await,
-        "/api/logout" => door.logout(session),
-        "/api/run" => door.run(session, &body, peer).await,
-        "/api/survey" => door.survey(session, peer).await,
-        "/api/directives" => door.directives(session),
-        _ => problem(StatusCode::NOT_FOUND, "not found"),
+        "/api/login" => api.login(&body, peer, host).await,
+        "/api/logout" => api.logout(session),
+        "/api/run" => api.run(session, &body, peer).await,
+        "/api/survey" => api.cluster_status(session, peer).await,
+        "/api/directives" => api.directives(session),
+        _ => error_response(StatusCode::NOT_FOUND, "not found"),
     }
 }
 
-async fn metrics(board: &Board, by: &Asker) -> Reply {
+async fn metrics(registry: &NodeRegistry, requester: &Requester) -> HttpResponse {
     let mut nodes = Vec::new();
-    for (port, told) in board.metrics(Some(by)).await {
-        match told {
-            Told::Answer(Ok(samples)) => nodes.push((port, samples)),
-            Told::Answer(Err(Denied::Credentials)) => return stranger(),
-            Told::Answer(Err(Denied::Host)) => {
-                return reply(StatusCode::FORBIDDEN, PLAIN, format!("{}\n", guard::HOST_DENIED));
+    for (port, node_status) in registry.metrics(Some(requester)).await {
+        match node_status {
+            NodeStatus::Responded(Ok(samples)) => nodes.push((port, samples)),
+            NodeStatus::Responded(Err(Denied::Credentials)) => return unauthorized(),
+            NodeStatus::Responded(Err(Denied::Host)) => {
+                return reply(StatusCode::FORBIDDEN, PLAIN, format!("{}\n", csrf::HOST_DENIED));
             }
             // Omit the node. The missing `redis_up` sample triggers an alert.
-            Told::Absent | Told::Silent => {}
+            NodeStatus::NotRunning | NodeStatus::Unresponsive => {}
         }
     }
-    reply(StatusCode::OK, exposition::CONTENT_TYPE, exposition::text(nodes))
+    reply(StatusCode::OK, exposition::CONTENT_TYPE, exposition::render(nodes))
 }
 
-fn stranger() -> Reply {
+fn unauthorized() -> HttpResponse {
     let text = "authentication required: use the credentials of a user who may run INFO\n";
     let mut reply = reply(StatusCode::UNAUTHORIZED, PLAIN, text);
     let scheme = "valid header value".parse().expect("visible characters");
@@ -215,29 +215,29 @@ fn stranger() -> Reply {
     reply
 }
 
-async fn readiness(board: &Board, query: Option<&str>) -> Reply {
+async fn readiness(registry: &NodeRegistry, query: Option<&str>) -> HttpResponse {
     let with_topology = !query.unwrap_or_default().split('&').any(|it| it == "exclude=topology");
     let (mut text, mut status) = (String::new(), StatusCode::OK);
-    for (port, told) in board.readiness(with_topology).await {
-        let problem = match told {
-            Told::Answer(readiness) => readiness.err(),
-            Told::Absent => Some("is not running".to_owned()),
-            Told::Silent => Some("is not responding".to_owned()),
+    for (port, node_status) in registry.readiness(with_topology).await {
+        let error = match node_status {
+            NodeStatus::Responded(readiness) => readiness.err(),
+            NodeStatus::NotRunning => Some("is not running".to_owned()),
+            NodeStatus::Unresponsive => Some("is not responding".to_owned()),
         };
-        if problem.is_some() {
+        if error.is_some() {
             status = StatusCode::SERVICE_UNAVAILABLE;
         }
-        let _ = writeln!(text, "{port}: {}", problem.as_deref().unwrap_or("ready"));
+        let _ = writeln!(text, "{port}: {}", error.as_deref().unwrap_or("ready"));
     }
     reply(status, PLAIN, text)
 }
 
-fn reply(status: StatusCode, content_type: &'static str, text: impl Into<Bytes>) -> Reply {
+fn reply(status: StatusCode, content_type: &'static str, text: impl Into<Bytes>) -> HttpResponse {
     let reply = Response::builder()
         .status(status)
         .header(CONTENT_TYPE, content_type)
         .header(CACHE_CONTROL, "no-store")
-        .header(CONTENT_SECURITY_POLICY, page::POLICY)
+        .header(CONTENT_SECURITY_POLICY, assets::SECURITY_POLICY)
         .header(REFERRER_POLICY, "no-referrer")
         .header(X_CONTENT_TYPE_OPTIONS, "nosniff");
     reply.body(Full::new(text.into())).expect("all headers are valid")

@@ -4,7 +4,7 @@
 //! caller is responsible for both; see `CLUSTER FORM`.
 
 use quoris_topology::Plan;
-use quoris_world::journal::Event;
+use quoris_world::event_log::Event;
 
 use super::{Cluster, FormationError, formation};
 
@@ -12,13 +12,13 @@ use super::{Cluster, FormationError, formation};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PlanState {
     New,
-    Taken,
+    AlreadyAccepted,
 }
 
 /// The error returned when a plan could not be stored.
 #[derive(Debug, thiserror::Error)]
 #[error("failed to store the plan: {problem}")]
-pub struct NotTaken {
+pub struct AcceptPlanError {
     problem: FormationError,
     /// The plan may or may not be on disk. The node must stop, because the next start might wipe
     /// any write that it accepts from now on.
@@ -52,23 +52,23 @@ impl Cluster {
         }
         // A joining node receives the cluster's users. A new cluster would start without any, and
         // unprotected.
-        let is_new = self.formation.is_alone() && self.accepted.borrow().is_none();
+        let is_new = self.formation.is_standalone() && self.accepted_plan.borrow().is_none();
         if is_new && plan.guest.is_none() && self.topology().user_version() > 0 {
             return Err("users or passwords have been changed on this node and would be lost in the new \
              cluster; add them to its configuration file and restart it with an empty data \
              directory"
                 .to_owned());
         }
-        let accepted = self.accepted.borrow();
+        let accepted = self.accepted_plan.borrow();
         let current = match &*accepted {
             Some(accepted) => accepted,
-            None if self.formation.is_alone() && self.is_alone() => return Ok(PlanState::New),
+            None if self.formation.is_standalone() && self.is_single_node() => return Ok(PlanState::New),
             None => self.formation.plan(),
         };
         // Two invitations to the same cluster differ if the topology changed in between.
         let are_invitations = current.guest.is_some() && plan.guest.is_some();
         if current == plan || are_invitations && current.cluster_id == plan.cluster_id {
-            return Ok(PlanState::Taken);
+            return Ok(PlanState::AlreadyAccepted);
         }
         let cluster = current.cluster_id;
         Err(format!(
@@ -81,20 +81,20 @@ impl Cluster {
     ///
     /// # Errors
     /// Returns an error if the plan file cannot be written; see [`AcceptPlanError::is_in_doubt`].
-    pub fn accept_plan(&self, plan: Plan) -> Result<(), NotTaken> {
+    pub fn accept_plan(&self, plan: Plan) -> Result<(), AcceptPlanError> {
         let (disk, dir) = (&*self.disk, &*self.dir);
-        if let Err(problem) = formation::accept(disk, dir, &plan) {
+        if let Err(error) = formation::accept(disk, dir, &plan) {
             let withdrawn = formation::withdraw(disk, dir);
-            if let Err(worse) = &withdrawn {
-                tracing::error!(error = %problem, rollback_error = %worse, "failed to store the plan and to roll it back");
+            if let Err(rollback_error) = &withdrawn {
+                tracing::error!(error = %error, rollback_error = %rollback_error, "failed to store the plan and to roll it back");
             }
-            return Err(NotTaken { problem, is_in_doubt: withdrawn.is_err() });
+            return Err(AcceptPlanError { problem: error, is_in_doubt: withdrawn.is_err() });
         }
-        let does = if plan.guest.is_some() { "join" } else { "form" };
-        tracing::info!(cluster = %plan.cluster_id, action = does, "accepted a cluster plan");
+        let action = if plan.guest.is_some() { "join" } else { "form" };
+        tracing::info!(cluster = %plan.cluster_id, action = action, "accepted a cluster plan");
         let (nodes, shards) = (plan.nodes.len(), plan.shards.len());
-        self.journal.note(Event::ClusterFormed { nodes, shards });
-        *self.accepted.borrow_mut() = Some(plan);
+        self.event_log.record(Event::ClusterFormed { nodes, shards });
+        *self.accepted_plan.borrow_mut() = Some(plan);
         Ok(())
     }
 }

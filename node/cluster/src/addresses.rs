@@ -73,7 +73,7 @@ impl Addresses {
 
     /// Stores other hosts at which `node` may listen on `port`. Returns whether they have changed.
     pub(super) fn set_observed(&self, node: RaftId, hosts: &[IpAddr], port: u16) -> bool {
-        let observed: Vec<_> = hosts.iter().map(|host| join(&host.to_string(), port)).collect();
+        let observed: Vec<_> = hosts.iter().map(|host| host_port(&host.to_string(), port)).collect();
         let mut book = self.book();
         let entry = book.entry(node).or_default();
         let has_changed = entry.observed != observed;
@@ -147,11 +147,11 @@ impl AddressBook for Addresses {
 
 /// `None` if the node does not know its host.
 fn bus_address(address: &Address) -> Option<String> {
-    address.check().is_ok().then(|| join(&address.host, address.bus_port))
+    address.check().is_ok().then(|| host_port(&address.host, address.bus_port))
 }
 
 /// `host:port`, with brackets around an IPv6 address.
-fn join(host: &str, port: u16) -> String {
+fn host_port(host: &str, port: u16) -> String {
     if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
 }
 
@@ -163,7 +163,7 @@ mod tests {
     use crate::fixture;
 
     fn three_nodes() -> (Addresses, Topology, RaftId) {
-        let (book, topology) = (Addresses::default(), Topology::of_plan(&fixture::plan(3)));
+        let (book, topology) = (Addresses::default(), Topology::from_plan(&fixture::plan(3)));
         book.record(&topology);
         (book, topology, fixture::node(2).raft_id())
     }

@@ -32,20 +32,20 @@ impl Admin for ClusterAdmin {
             if group != GroupId::topology() {
                 return Err(ProposeError::Refused("only the topology group accepts forwarded proposals".into()));
             }
-            cluster.propose_here(payload).await
+            cluster.propose_local(payload).await
         }
         .boxed_local()
     }
 
     fn announce(&self, announcement: Announcement) {
-        self.0.heard(&announcement);
+        self.0.on_announcement(&announcement);
     }
 
     fn ping(&self, from: RaftId, at: IpAddr, news: Bytes) -> Bytes {
-        self.0.asked(from, at, &news)
+        self.0.on_ping(from, at, &news)
     }
 
-    fn claim(&self, cluster_id: &str) {
+    fn on_foreign_ping(&self, cluster_id: &str) {
         if let Ok(cluster) = cluster_id.parse()
             && let Err(error) = self.0.claim(cluster)
         {
@@ -58,7 +58,7 @@ impl Admin for ClusterAdmin {
         let cluster = Rc::clone(&self.0);
         async move {
             let shard = shard.ok_or_else(|| format!("group {group} is not on this node"))?;
-            cluster.start_handing_over(&shard, to)
+            cluster.start_leader_transfer(&shard, to)
         }
         .boxed_local()
     }
@@ -66,7 +66,7 @@ impl Admin for ClusterAdmin {
 
 impl Cluster {
     /// Validates a leadership transfer and starts it in the background.
-    fn start_handing_over(self: Rc<Self>, shard: &GroupHandle, to: RaftId) -> Result<(), String> {
+    fn start_leader_transfer(self: Rc<Self>, shard: &GroupHandle, to: RaftId) -> Result<(), String> {
         if !shard.is_leader() {
             return Err("this node is not the shard's leader".to_owned());
         }

@@ -13,70 +13,70 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use quoris_consensus::GroupHandle;
-use quoris_topology::{LeaderHints, NodeId, better_leader};
+use quoris_topology::{LeaderHints, NodeId, next_leader_transfer};
 use tokio::time::{Instant, sleep};
 
 use super::Cluster;
 
-const LOOK: Duration = Duration::from_secs(1);
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The length of the quiet period, in multiples of the failure timeout.
-const CALM: u32 = 10;
+const QUIET_PERIOD_FACTOR: u32 = 10;
 
 /// The inputs to leader balancing. Any change restarts the quiet period.
 #[derive(PartialEq)]
-struct Situation {
+struct BalanceInputs {
     leaders: LeaderHints,
     /// Nodes that are reachable and not drained.
-    fit: BTreeSet<NodeId>,
+    eligible: BTreeSet<NodeId>,
 }
 
 /// Background task that transfers this shard's leadership when that improves the balance.
-pub(super) async fn keep_balance(cluster: Rc<Cluster>, group: GroupHandle) {
-    let mut last = (cluster.situation(), Instant::now());
+pub(super) async fn balance_leaders(cluster: Rc<Cluster>, group: GroupHandle) {
+    let mut last = (cluster.balance_inputs(), Instant::now());
     loop {
-        sleep(LOOK).await;
-        let now = cluster.situation();
+        sleep(CHECK_INTERVAL).await;
+        let now = cluster.balance_inputs();
         if now != last.0 {
             last = (now, Instant::now());
         }
         let options = cluster.options();
-        let is_calm = last.1.elapsed() >= cluster.timing().failure_timeout() * CALM;
-        if !options.balances_leaders || !is_calm || !group.is_leader() {
+        let is_stable = last.1.elapsed() >= cluster.timing().failure_timeout() * QUIET_PERIOD_FACTOR;
+        if !options.balances_leaders || !is_stable || !group.is_leader() {
             continue;
         }
-        let Some(heir) = cluster.better_leader(&last.0) else { continue };
+        let Some(successor) = cluster.balance_target(&last.0) else { continue };
         let skew = group.clock_skew(cluster.clock.unix_ms());
-        if skew.is_some_and(|skew| skew.is_outlier(heir.raft_id())) {
+        if skew.is_some_and(|skew| skew.is_outlier(successor.raft_id())) {
             // A leader with a skewed clock would transfer leadership back immediately.
             continue;
         }
-        tracing::info!(to = %heir, "transferring leadership to a machine with fewer leaders");
-        if let Err(error) = group.transfer_leader(heir.raft_id()).await {
-            tracing::info!(to = %heir, %error, "failed to transfer leadership");
+        tracing::info!(to = %successor, "transferring leadership to a machine with fewer leaders");
+        if let Err(error) = group.transfer_leader(successor.raft_id()).await {
+            tracing::info!(to = %successor, %error, "failed to transfer leadership");
         }
         last.1 = Instant::now();
     }
 }
 
 impl Cluster {
-    fn situation(&self) -> Situation {
+    fn balance_inputs(&self) -> BalanceInputs {
         let (health, now) = (self.health.borrow(), Instant::now());
-        let is_fit = |node: &NodeId| {
-            health.silent_for(*node, now).is_zero() && self.may_lead(node.raft_id())
+        let is_eligible = |node: &NodeId| {
+            health.unresponsive_for(*node, now).is_zero() && self.may_lead(node.raft_id())
         };
-        let mut fit: BTreeSet<NodeId> = self.others().into_iter().filter(is_fit).collect();
+        let mut fit: BTreeSet<NodeId> = self.peer_ids().into_iter().filter(is_eligible).collect();
         if !self.is_drained() {
             fit.insert(self.formation.me());
         }
-        Situation { leaders: self.hints.borrow().clone(), fit }
+        BalanceInputs { leaders: self.hints.borrow().clone(), eligible: fit }
     }
 
     /// Returns the new leader if the next transfer in the cluster concerns this node's shard.
-    fn better_leader(&self, situation: &Situation) -> Option<NodeId> {
-        let leader_of = |shard: &_| situation.leaders.leader_of(shard);
-        let may_lead = |node| situation.fit.contains(&node);
-        let (shard, heir) = better_leader(&self.topology(), leader_of, may_lead)?;
-        (shard == self.formation.shard().id).then_some(heir)
+    fn balance_target(&self, inputs: &BalanceInputs) -> Option<NodeId> {
+        let leader_of = |shard: &_| inputs.leaders.leader_of(shard);
+        let may_lead = |node| inputs.eligible.contains(&node);
+        let (shard, successor) = next_leader_transfer(&self.topology(), leader_of, may_lead)?;
+        (shard == self.formation.shard().id).then_some(successor)
     }
 }

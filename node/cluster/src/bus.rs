@@ -8,12 +8,12 @@ use quoris_consensus::{Bus, Transport};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
-pub struct OpenBus {
+pub struct BusListeners {
     close: watch::Sender<bool>,
     endpoints: JoinSet<()>,
 }
 
-impl OpenBus {
+impl BusListeners {
     /// Listens on `port` at every address. An address whose flag is true is optional and is skipped
     /// if it cannot be bound.
     ///
@@ -27,11 +27,11 @@ impl OpenBus {
     ) -> Result<Self, (SocketAddr, io::Error)> {
         let (close, closed) = watch::channel(false);
         let mut endpoints = JoinSet::new();
-        for (address, may_miss) in addresses {
+        for (address, is_optional) in addresses {
             let address = SocketAddr::new(*address, port);
             let listener = match transport.bind(address).await {
                 Ok(listener) => listener,
-                Err(_) if *may_miss => continue,
+                Err(_) if *is_optional => continue,
                 Err(error) => return Err((address, error)),
             };
             let bus = bus();

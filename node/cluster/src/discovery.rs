@@ -55,9 +55,9 @@ impl Cluster {
     pub(super) fn unlisted_members(&self) -> BTreeSet<RaftId> {
         let mut members = BTreeSet::new();
         for group in self.shard_group().into_iter().chain(self.topology_group()) {
-            let standing = group.watch();
-            let standing = standing.borrow();
-            members.extend(standing.voters.union(&standing.learners));
+            let raft_state = group.watch();
+            let raft_state = raft_state.borrow();
+            members.extend(raft_state.voters.union(&raft_state.learners));
         }
         members.remove(&self.raft_id());
         for node in self.topology().nodes() {
@@ -68,7 +68,7 @@ impl Cluster {
 
     /// The peers that did not answer their latest ping.
     pub(super) fn unreachable_peers(&self) -> Vec<RaftId> {
-        let others = self.others();
+        let others = self.peer_ids();
         let peers = others.iter().map(NodeId::raft_id).chain(self.unlisted_members());
         peers.filter(|node| self.addresses.is_reachable(*node) == Some(false)).collect()
     }
@@ -156,7 +156,7 @@ impl Cluster {
     /// changed their addresses at once.
     pub async fn reconnect_at(&self, address: SocketAddr) -> bool {
         let (address, limit) = (address.to_string(), self.timing().handshake_timeout());
-        let peers = self.others().iter().map(NodeId::raft_id).collect::<Vec<_>>();
+        let peers = self.peer_ids().iter().map(NodeId::raft_id).collect::<Vec<_>>();
         let (reachable, missing): (Vec<_>, Vec<_>) =
             peers.into_iter().partition(|node| self.addresses.is_reachable(*node) == Some(true));
         if reachable.iter().any(|node| self.addresses.bus_address(*node).as_ref() == Some(&address))
@@ -230,8 +230,8 @@ impl Cluster {
         limit: Duration,
     ) -> Result<String, String> {
         let peers = self.peers().at(address.clone());
-        let (cluster_id, news) = (self.cluster_id(), self.news(None, Discovery::default()));
-        let reply = timeout(limit, peers.exchange(self.raft_id(), node, &cluster_id, news)).await;
+        let (cluster_id, news) = (self.cluster_id(), self.encode_ping(None, Discovery::default()));
+        let reply = timeout(limit, peers.exchange_status(self.raft_id(), node, &cluster_id, news)).await;
         if matches!(reply, Ok(Ok(_))) { Ok(address) } else { Err(address) }
     }
 }

@@ -4,14 +4,14 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use quoris_topology::NodeId;
-use quoris_topology::format::{Direction, Health, Link, Liveness, MessageCount};
+use quoris_topology::format::{Direction, PeerHealth, Link, Liveness, MessageCount};
 use tokio::time::Instant;
 
 use crate::probe::QuorumLoss;
 
 /// One point in time on both the monotonic clock and the wall clock.
 #[derive(Clone, Copy, Debug)]
-pub struct Moment {
+pub struct Timestamp {
     /// Monotonic time, for measuring durations.
     pub at: Instant,
     /// Unix time in milliseconds, for display.
@@ -26,7 +26,7 @@ struct Peer {
     /// When the outstanding ping was sent, in Unix milliseconds; 0 if there is none.
     ping_sent_ms: u64,
     /// The last ping failed.
-    is_silent: bool,
+    last_ping_failed: bool,
     offset: u64,
     /// Since when the inbound and outbound links have been up, in Unix milliseconds.
     from_since_ms: Option<u64>,
@@ -36,7 +36,7 @@ struct Peer {
 
 /// Liveness of each peer, and ping and pong counters.
 #[derive(Debug, Default)]
-pub struct Peers {
+pub struct FailureDetector {
     by_id: BTreeMap<NodeId, Peer>,
     pings: [u64; 2],
     pongs: [u64; 2],
@@ -45,10 +45,10 @@ pub struct Peers {
 const SENT: usize = 0;
 const RECEIVED: usize = 1;
 
-impl Peers {
+impl FailureDetector {
     /// Records an outgoing ping. Returns `false` if one is already outstanding, in which case the
     /// caller must not send another.
-    pub fn ping(&mut self, node: NodeId, now: Moment) -> bool {
+    pub fn begin_ping(&mut self, node: NodeId, now: Timestamp) -> bool {
         let peer = self.peer(node, now);
         if peer.ping_sent_ms != 0 {
             return false;
@@ -59,25 +59,25 @@ impl Peers {
     }
 
     /// Records a pong from a peer whose replication offset is `offset`.
-    pub fn pong(&mut self, node: NodeId, offset: u64, now: Moment) {
+    pub fn on_pong(&mut self, node: NodeId, offset: u64, now: Timestamp) {
         let peer = self.peer(node, now);
-        peer.answered(offset, now);
+        peer.mark_seen(offset, now);
         peer.ping_sent_ms = 0;
         peer.to_since_ms.get_or_insert(now.unix_ms);
         self.pongs[RECEIVED] += 1;
     }
 
-    pub fn silence(&mut self, node: NodeId, now: Moment) {
+    pub fn on_ping_failed(&mut self, node: NodeId, now: Timestamp) {
         let peer = self.peer(node, now);
-        peer.is_silent = true;
+        peer.last_ping_failed = true;
         peer.ping_sent_ms = 0;
         (peer.from_since_ms, peer.to_since_ms) = (None, None);
     }
 
     /// Records an incoming ping, which proves liveness just like a pong.
-    pub fn asked(&mut self, node: NodeId, offset: u64, now: Moment) {
+    pub fn on_ping_received(&mut self, node: NodeId, offset: u64, now: Timestamp) {
         let peer = self.peer(node, now);
-        peer.answered(offset, now);
+        peer.mark_seen(offset, now);
         peer.from_since_ms.get_or_insert(now.unix_ms);
         self.pings[RECEIVED] += 1;
         self.pongs[SENT] += 1;
@@ -85,16 +85,16 @@ impl Peers {
 
     /// Returns a peer's health. A peer is suspected as soon as a ping fails, and failed once it has
     /// not been seen for `node_timeout`.
-    pub fn health(&self, node: NodeId, now: Instant, node_timeout: Duration) -> Health {
-        let Some(peer) = self.by_id.get(&node) else { return Health::default() };
-        let liveness = if !peer.is_silent {
+    pub fn health(&self, node: NodeId, now: Instant, node_timeout: Duration) -> PeerHealth {
+        let Some(peer) = self.by_id.get(&node) else { return PeerHealth::default() };
+        let liveness = if !peer.last_ping_failed {
             Liveness::Alive
         } else if now.saturating_duration_since(peer.seen_at) < node_timeout {
             Liveness::Suspected
         } else {
             Liveness::Failed
         };
-        Health {
+        PeerHealth {
             liveness,
             is_connected: peer.to_since_ms.is_some() || peer.from_since_ms.is_some(),
             ping_sent_ms: peer.ping_sent_ms,
@@ -109,7 +109,7 @@ impl Peers {
     }
 
     /// Records in which groups the node reports that it leads without a quorum.
-    pub fn set_quorum_loss(&mut self, node: NodeId, loss: QuorumLoss, now: Moment) {
+    pub fn set_quorum_loss(&mut self, node: NodeId, loss: QuorumLoss, now: Timestamp) {
         self.peer(node, now).quorum_loss = loss;
     }
 
@@ -119,18 +119,18 @@ impl Peers {
     }
 
     /// Whether a ping or pong has ever arrived from the node.
-    pub fn was_heard(&self, node: NodeId) -> bool {
+    pub fn was_ever_seen(&self, node: NodeId) -> bool {
         self.by_id.get(&node).is_some_and(|peer| peer.pong_received_ms > 0)
     }
 
     /// Whether the last ping to a node failed.
-    pub fn is_silent(&self, node: NodeId) -> bool {
-        self.by_id.get(&node).is_some_and(|peer| peer.is_silent)
+    pub fn is_unresponsive(&self, node: NodeId) -> bool {
+        self.by_id.get(&node).is_some_and(|peer| peer.last_ping_failed)
     }
 
     /// Returns the time since an unresponsive node was last seen, or zero for a responsive one.
-    pub fn silent_for(&self, node: NodeId, now: Instant) -> Duration {
-        let silent = self.by_id.get(&node).filter(|peer| peer.is_silent);
+    pub fn unresponsive_for(&self, node: NodeId, now: Instant) -> Duration {
+        let silent = self.by_id.get(&node).filter(|peer| peer.last_ping_failed);
         silent.map_or(Duration::ZERO, |peer| now.saturating_duration_since(peer.seen_at))
     }
 
@@ -149,7 +149,7 @@ impl Peers {
     }
 
     /// Returns the ping and pong counters.
-    pub fn messages(&self) -> [MessageCount; 2] {
+    pub fn message_counts(&self) -> [MessageCount; 2] {
         let count = |kind, [sent, received]: [u64; 2]| MessageCount { kind, sent, received };
         [count("ping", self.pings), count("pong", self.pongs)]
     }
@@ -159,12 +159,12 @@ impl Peers {
         self.by_id.retain(|node, _| is_known(*node));
     }
 
-    fn peer(&mut self, node: NodeId, now: Moment) -> &mut Peer {
+    fn peer(&mut self, node: NodeId, now: Timestamp) -> &mut Peer {
         self.by_id.entry(node).or_insert(Peer {
             seen_at: now.at,
             pong_received_ms: 0,
             ping_sent_ms: 0,
-            is_silent: false,
+            last_ping_failed: false,
             offset: 0,
             from_since_ms: None,
             to_since_ms: None,
@@ -174,10 +174,10 @@ impl Peers {
 }
 
 impl Peer {
-    fn answered(&mut self, offset: u64, now: Moment) {
+    fn mark_seen(&mut self, offset: u64, now: Timestamp) {
         self.seen_at = now.at;
         self.pong_received_ms = now.unix_ms;
-        self.is_silent = false;
+        self.last_ping_failed = false;
         self.offset = offset;
     }
 }
@@ -189,46 +189,46 @@ mod tests {
 
     const TIMEOUT: Duration = Duration::from_secs(15);
 
-    fn clock() -> impl Fn(u64) -> Moment {
+    fn clock() -> impl Fn(u64) -> Timestamp {
         let start = Instant::now();
-        move |s| Moment { at: start + Duration::from_secs(s), unix_ms: 1_000_000 + s * 1000 }
+        move |s| Timestamp { at: start + Duration::from_secs(s), unix_ms: 1_000_000 + s * 1000 }
     }
 
     #[test]
-    fn a_peer_is_suspected_at_once_and_failed_in_the_end() {
+    fn peer_is_suspected_immediately_and_failed_after_timeout() {
         let at = clock();
         let node = fixture::node(2);
-        let mut peers = Peers::default();
-        let liveness = |peers: &Peers, s| peers.health(node, at(s).at, TIMEOUT).liveness;
+        let mut peers = FailureDetector::default();
+        let liveness = |peers: &FailureDetector, s| peers.health(node, at(s).at, TIMEOUT).liveness;
         assert_eq!(liveness(&peers, 0), Liveness::Alive, "an unknown peer counts as alive");
-        assert!(peers.ping(node, at(0)));
-        assert!(!peers.ping(node, at(1)), "one at a time");
-        peers.pong(node, 7, at(1));
+        assert!(peers.begin_ping(node, at(0)));
+        assert!(!peers.begin_ping(node, at(1)), "one at a time");
+        peers.on_pong(node, 7, at(1));
         assert_eq!(peers.health(node, at(1).at, TIMEOUT).pong_received_ms, 1_001_000);
-        assert!(peers.ping(node, at(2)));
+        assert!(peers.begin_ping(node, at(2)));
         assert_eq!(peers.health(node, at(2).at, TIMEOUT).ping_sent_ms, 1_002_000);
-        peers.silence(node, at(3));
-        assert_eq!(peers.silent_for(node, at(15).at), Duration::from_secs(14));
+        peers.on_ping_failed(node, at(3));
+        assert_eq!(peers.unresponsive_for(node, at(15).at), Duration::from_secs(14));
         assert_eq!(liveness(&peers, 15), Liveness::Suspected);
         assert_eq!(liveness(&peers, 16), Liveness::Failed);
         assert!(!peers.health(node, at(16).at, TIMEOUT).is_connected);
-        peers.asked(node, 9, at(17));
+        peers.on_ping_received(node, 9, at(17));
         let health = peers.health(node, at(17).at, TIMEOUT);
         assert_eq!((health.liveness, health.offset), (Liveness::Alive, 9));
         assert!(health.is_connected);
-        assert_eq!(peers.silent_for(node, at(30).at), Duration::ZERO);
+        assert_eq!(peers.unresponsive_for(node, at(30).at), Duration::ZERO);
     }
 
     #[test]
     fn messages_and_links_are_counted_both_ways() {
         let at = clock();
         let [one, other] = [fixture::node(1), fixture::node(2)];
-        let mut peers = Peers::default();
-        peers.ping(one, at(0));
-        peers.pong(one, 1, at(0));
-        peers.asked(one, 1, at(1));
-        peers.asked(other, 1, at(1));
-        let [ping, answer] = peers.messages();
+        let mut peers = FailureDetector::default();
+        peers.begin_ping(one, at(0));
+        peers.on_pong(one, 1, at(0));
+        peers.on_ping_received(one, 1, at(1));
+        peers.on_ping_received(other, 1, at(1));
+        let [ping, answer] = peers.message_counts();
         assert_eq!((ping.sent, ping.received), (1, 2));
         assert_eq!((answer.sent, answer.received), (2, 1));
         let links: Vec<_> =

@@ -24,14 +24,14 @@ impl Identity {
     ///
     /// # Errors
     /// Returns an error if the metadata cannot be read or written.
-    pub fn of(
+    pub fn load(
         formation: &Formation,
         meta: &dyn Meta,
         entropy: &dyn Entropy,
     ) -> Result<Self, MetaError> {
         let hash_seed = match formation.hash_seed() {
             Some(shared) => shared,
-            None => own_seed(meta, entropy)?,
+            None => load_or_create_seed(meta, entropy)?,
         };
         Ok(Identity {
             node: formation.me().to_string(),
@@ -59,7 +59,7 @@ pub fn raft_id(node: &str) -> RaftId {
     u64::from_str_radix(&node[..16], 16).expect("a node id is hexadecimal")
 }
 
-fn own_seed(meta: &dyn Meta, entropy: &dyn Entropy) -> Result<[u8; 16], MetaError> {
+fn load_or_create_seed(meta: &dyn Meta, entropy: &dyn Entropy) -> Result<[u8; 16], MetaError> {
     let known = meta.get(HASH_SEED)?.and_then(|bytes| bytes.try_into().ok());
     if let Some(seed) = known {
         return Ok(seed);

@@ -16,12 +16,12 @@ use tokio::time::{sleep, timeout};
 use super::Cluster;
 use super::pings::ping;
 
-const UNDECIDED: &str = "the topology group has no reachable leader; a quorum of its voters must be up. The change \
+const TOPOLOGY_UNAVAILABLE: &str = "the topology group has no reachable leader; a quorum of its voters must be up. The change \
  may still be applied";
 
 /// The shard that a new node joins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Place {
+pub enum ShardChoice {
     /// An existing shard.
     Shard(ShardId),
     /// The shard with the fewest members.
@@ -32,13 +32,13 @@ pub enum Place {
 
 /// The reason why `CLUSTER FORGET` failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum NotForgotten {
+pub enum ForgetError {
     /// The node was never in the cluster.
     #[error("Unknown node {0}")]
     Unknown(String),
     /// Removal would be unsafe, or the topology group is unavailable.
     #[error("{0}")]
-    Refused(String),
+    Rejected(String),
 }
 
 impl Cluster {
@@ -50,29 +50,29 @@ impl Cluster {
     pub async fn invite(
         &self,
         (node, address): (NodeId, Address),
-        place: Place,
+        choice: ShardChoice,
         local: String,
         hash_seed: [u8; 16],
     ) -> Result<Plan, String> {
         if self.awaits_join() {
             return Err("this node has not joined its cluster yet; send the command to a member".to_owned());
         }
-        if let Some(plan) = self.founding_plan_for(node) {
+        if let Some(plan) = self.bootstrap_plan_for(node) {
             return Ok(plan);
         }
-        self.make_known(local).await?;
+        self.ensure_host_recorded(local).await?;
         let topology = self.topology();
         let change = match topology.node(node) {
-            Some(known) => again(known, address, place)?,
-            None => newcomer(&topology, (node, address), place)?,
+            Some(known) => change_for_known_node(known, address, choice)?,
+            None => change_for_new_node(&topology, (node, address), choice)?,
         };
-        self.agree(&change).await?;
-        self.see(|topology| topology.node(node).is_some()).await?;
+        self.commit_change(&change).await?;
+        self.wait_for_topology(|topology| topology.node(node).is_some()).await?;
         let secret = Secret(self.formation.secret().reveal().to_owned());
         let plan = Plan::invitation(
             &self.topology(),
             node,
-            (secret, self.formation.encrypts()),
+            (secret, self.formation.is_bus_encrypted()),
             hash_seed,
         );
         plan.ok_or_else(|| format!("node {node} was removed in the meantime"))
@@ -80,10 +80,10 @@ impl Cluster {
 
     /// The plan that formed the cluster, if `node` is in it but seems not to have received it. That
     /// needs no quorum, which a cluster whose creation was interrupted may not have.
-    fn founding_plan_for(&self, node: NodeId) -> Option<Plan> {
+    fn bootstrap_plan_for(&self, node: NodeId) -> Option<Plan> {
         let plan = self.formation.plan();
         let is_planned = plan.guest.is_none() && plan.node(node).is_some();
-        let is_missing = node != self.formation.me() && !self.has_heard(node);
+        let is_missing = node != self.formation.me() && !self.has_seen_peer(node);
         (is_planned && is_missing && self.topology().node(node).is_some()).then(|| plan.clone())
     }
 
@@ -92,54 +92,54 @@ impl Cluster {
     /// # Errors
     /// Returns the reason if the change is rejected or times out.
     pub async fn set_successor(&self, node: NodeId, successor: NodeId) -> Result<(), String> {
-        self.agree(&Change::SetSuccessor { node, successor }).await
+        self.commit_change(&Change::SetSuccessor { node, successor }).await
     }
 
     /// Removes a node permanently, provided that its shard keeps a quorum or owns no slots.
     ///
     /// # Errors
     /// See [`ForgetError`].
-    pub async fn forget(self: &Rc<Self>, node: NodeId) -> Result<(), NotForgotten> {
+    pub async fn forget(self: &Rc<Self>, node: NodeId) -> Result<(), ForgetError> {
         let topology = self.topology();
         let Some(known) = topology.node(node) else {
             let is_gone = topology.was_removed(node.raft_id());
-            return if is_gone { Ok(()) } else { Err(NotForgotten::Unknown(node.to_string())) };
+            return if is_gone { Ok(()) } else { Err(ForgetError::Unknown(node.to_string())) };
         };
-        let home = topology.shard(known.shard).expect("a node has a shard");
-        if !topology.slots_of(home.id).is_empty() {
+        let own_shard = topology.shard(known.shard).expect("a node has a shard");
+        if !topology.slots_of(own_shard.id).is_empty() {
             // Ping again, because a member may have failed since the last round.
             let me = self.formation.me();
-            let others = home.members.iter().filter(|member| **member != me);
+            let others = own_shard.members.iter().filter(|member| **member != me);
             join_all(others.map(|member| ping(Rc::clone(self), *member))).await;
-            self.can_do_without(home, node).map_err(NotForgotten::Refused)?;
+            self.check_quorum_without(own_shard, node).map_err(ForgetError::Rejected)?;
         }
-        self.agree(&Change::RemoveNode { node }).await.map_err(NotForgotten::Refused)?;
-        let seen = self.see(|topology| topology.node(node).is_none()).await;
-        seen.map_err(NotForgotten::Refused)
+        self.commit_change(&Change::RemoveNode { node }).await.map_err(ForgetError::Rejected)?;
+        let seen = self.wait_for_topology(|topology| topology.node(node).is_none()).await;
+        seen.map_err(ForgetError::Rejected)
     }
 
     /// Records `local` as this node's host if it has none. A standalone node may not know its
     /// address, but joining nodes need it.
-    async fn make_known(&self, local: String) -> Result<(), String> {
+    async fn ensure_host_recorded(&self, local: String) -> Result<(), String> {
         let me = self.formation.me();
         let mut address = self.address();
         if !address.host.is_empty() {
             return Ok(());
         }
         address.host = local;
-        self.agree(&Change::SetAddress { node: me, address }).await?;
-        self.see(|topology| topology.node(me).is_some_and(|node| !node.host.is_empty())).await
+        self.commit_change(&Change::SetAddress { node: me, address }).await?;
+        self.wait_for_topology(|topology| topology.node(me).is_some_and(|node| !node.host.is_empty())).await
     }
 
     /// Checks that a quorum of the shard's voters is reachable, both with and without `node`.
-    fn can_do_without(&self, shard: &Shard, node: NodeId) -> Result<(), String> {
-        let answers = |member: &NodeId| {
+    fn check_quorum_without(&self, shard: &Shard, node: NodeId) -> Result<(), String> {
+        let is_reachable = |member: &NodeId| {
             let health = self.health_of(*member);
             let was_heard = *member == self.formation.me() || health.pong_received_ms > 0;
             was_heard && health.liveness == Liveness::Alive
         };
         let voters = self.voters_of(shard);
-        let alive = voters.iter().filter(|member| answers(member)).count();
+        let alive = voters.iter().filter(|member| is_reachable(member)).count();
         let (id, count) = (shard.id, voters.len());
         if alive * 2 <= count {
             return Err(format!(
@@ -147,7 +147,7 @@ impl Cluster {
             ));
         }
         let others: Vec<_> = voters.into_iter().filter(|member| *member != node).collect();
-        let alive = others.iter().filter(|member| answers(member)).count();
+        let alive = others.iter().filter(|member| is_reachable(member)).count();
         match others.len() {
             0 => Err(format!(
                 "node {node} holds the only complete copy of shard {id}, which owns slots"
@@ -166,7 +166,7 @@ impl Cluster {
         let own = self.shard_group().filter(|_| shard.id == self.formation.shard().id);
         let voters = match own {
             Some(group) => Some(group.watch().borrow().voters.clone()),
-            None => self.voters.borrow().get(&shard.id).cloned(),
+            None => self.shard_voters.borrow().get(&shard.id).cloned(),
         };
         let members = shard.members.iter().copied();
         match voters {
@@ -176,7 +176,7 @@ impl Cluster {
     }
 
     /// Commits an idempotent change, retrying until the quorum timeout.
-    async fn agree(&self, change: &Change) -> Result<(), String> {
+    async fn commit_change(&self, change: &Change) -> Result<(), String> {
         let agreed = async {
             let mut backoff = self.retry_backoff();
             loop {
@@ -192,29 +192,29 @@ impl Cluster {
         };
         timeout(self.timing().quorum_timeout(), agreed)
             .await
-            .unwrap_or_else(|_| Err(UNDECIDED.to_owned()))
+            .unwrap_or_else(|_| Err(TOPOLOGY_UNAVAILABLE.to_owned()))
     }
 
     /// Waits until the local topology satisfies `condition`, up to the quorum timeout.
-    async fn see(&self, is_so: impl Fn(&Topology) -> bool) -> Result<(), String> {
+    async fn wait_for_topology(&self, condition: impl Fn(&Topology) -> bool) -> Result<(), String> {
         let mut changes = self.changes();
         let seen = async {
             // The sender lives as long as this node.
-            while !is_so(&self.topology()) && changes.changed().await.is_ok() {}
+            while !condition(&self.topology()) && changes.changed().await.is_ok() {}
         };
-        timeout(self.timing().quorum_timeout(), seen).await.map_err(|_| UNDECIDED.to_owned())
+        timeout(self.timing().quorum_timeout(), seen).await.map_err(|_| TOPOLOGY_UNAVAILABLE.to_owned())
     }
 }
 
-fn newcomer(
+fn change_for_new_node(
     topology: &Topology,
     (node, address): (NodeId, Address),
-    place: Place,
+    choice: ShardChoice,
 ) -> Result<Change, String> {
-    let shard = match place {
-        Place::New(shard) => return Ok(Change::AddShard(Node::new(node, shard, address))),
-        Place::Shard(shard) => shard,
-        Place::Smallest => {
+    let shard = match choice {
+        ShardChoice::New(shard) => return Ok(Change::AddShard(Node::new(node, shard, address))),
+        ShardChoice::Shard(shard) => shard,
+        ShardChoice::Smallest => {
             let smallest = topology.shards().iter().min_by_key(|shard| shard.members.len());
             smallest.ok_or("the cluster has no shards")?.id
         }
@@ -223,9 +223,9 @@ fn newcomer(
 }
 
 /// Returns the change for a node that was invited before. Its address may have changed since.
-fn again(known: &Node, address: Address, place: Place) -> Result<Change, String> {
-    match place {
-        Place::Shard(shard) if shard != known.shard => {
+fn change_for_known_node(known: &Node, address: Address, choice: ShardChoice) -> Result<Change, String> {
+    match choice {
+        ShardChoice::Shard(shard) if shard != known.shard => {
             Err(format!("node {} is already in shard {}", known.id, known.shard))
         }
         _ => Ok(Change::SetAddress { node: known.id, address }),

@@ -14,9 +14,9 @@
 
 use quoris_storage::MetaError;
 use quoris_topology::{Change, ClusterId, Node, NodeId, Topology};
-use quoris_world::journal::Event;
+use quoris_world::event_log::Event;
 
-use super::{Cluster, Turn, formation};
+use super::{Cluster, RoutingChange, formation};
 
 const NOT_JOINED: &str = "CLUSTERDOWN This node has not joined its cluster yet";
 const REMOVED: &str = "CLUSTERDOWN This node was removed from its cluster";
@@ -49,7 +49,7 @@ impl JoinState {
 impl Cluster {
     /// Whether this node belongs to a cluster.
     pub fn join_state(&self) -> JoinState {
-        if !self.formation.is_alone() || self.topology.borrow().has_had_peers() {
+        if !self.formation.is_standalone() || self.topology.borrow().has_had_peers() {
             JoinState::Joined
         } else if let Some(cluster) = self.claim.get() {
             JoinState::Claimed(cluster)
@@ -69,7 +69,7 @@ impl Cluster {
     /// The error for every data command while this node is outside its cluster: before it has
     /// joined, or after it was removed.
     #[inline]
-    pub fn refusal(&self) -> Option<&'static str> {
+    pub fn membership_error(&self) -> Option<&'static str> {
         if self.is_removed() {
             Some(REMOVED)
         } else if self.awaits_join() {
@@ -86,7 +86,7 @@ impl Cluster {
     /// If the claim cannot be stored. The node stops serving nevertheless.
     pub fn claim(&self, cluster: ClusterId) -> Result<(), MetaError> {
         let is_free = matches!(self.join_state(), JoinState::Standalone | JoinState::Waiting);
-        if !is_free || !self.options().is_enabled || self.accepted.borrow().is_some() {
+        if !is_free || !self.options().is_enabled || self.accepted_plan.borrow().is_some() {
             return Ok(());
         }
         tracing::error!(
@@ -94,7 +94,7 @@ impl Cluster {
             "a cluster expects a member at this address, but this node has no cluster state; it \
              serves no data until it is brought in with `cluster-cli replace-node` or `operate`"
         );
-        self.journal.note(Event::NodeClaimed { cluster: cluster.to_string() });
+        self.event_log.record(Event::NodeClaimed { cluster: cluster.to_string() });
         self.set_claim(Some(cluster))
     }
 
@@ -108,7 +108,7 @@ impl Cluster {
 
     /// The members that do not answer pings and that this node is responsible for claiming: those of
     /// its own shard, and all others if it is a leader.
-    pub fn silent_members(&self) -> Vec<Node> {
+    pub fn unresponsive_members(&self) -> Vec<Node> {
         if self.is_removed() {
             return Vec::new();
         }
@@ -116,12 +116,12 @@ impl Cluster {
         let is_leader = self.shard_group().is_some_and(|group| group.is_leader());
         let shard = self.formation.shard().id;
         let watched = topology.nodes().filter(|node| is_leader || node.shard == shard);
-        watched.filter(|node| health.is_silent(node.id)).cloned().collect()
+        watched.filter(|node| health.is_unresponsive(node.id)).cloned().collect()
     }
 
     /// Whether `node` has answered on the bus since this node started.
-    pub fn has_heard(&self, node: NodeId) -> bool {
-        self.health.borrow().was_heard(node)
+    pub fn has_seen_peer(&self, node: NodeId) -> bool {
+        self.health.borrow().was_ever_seen(node)
     }
 
     /// Recomputes [`Cluster::awaits_join`] after one of its inputs has changed.
@@ -142,7 +142,7 @@ impl Cluster {
     fn set_claim(&self, cluster: Option<ClusterId>) -> Result<(), MetaError> {
         self.claim.set(cluster);
         self.refresh_join_state();
-        self.turn(Turn::Topology);
+        self.notify_routing_change(RoutingChange::Topology);
         formation::store_claim(&*self.meta, cluster)
     }
 }

@@ -8,27 +8,27 @@
 use std::rc::Rc;
 
 use futures::future::join_all;
-use quoris_consensus::{Announcement, GroupHandle, Role, Standing};
+use quoris_consensus::{Announcement, GroupHandle, Role, RaftState};
 use quoris_topology::format::Liveness;
 use quoris_topology::{Change, NodeId, ShardId, Term};
 use tokio::time::timeout;
 
-use super::{Cluster, Turn};
+use super::{Cluster, RoutingChange};
 
 /// Background task that tracks the local shard's leader and announces this node's elections.
-pub(super) async fn follow_shard(cluster: Rc<Cluster>, group: GroupHandle) {
-    let mut standings = group.watch();
+pub(super) async fn watch_shard_leader(cluster: Rc<Cluster>, group: GroupHandle) {
+    let mut raft_states = group.watch();
     let mut announced = None;
     loop {
-        let standing = standings.borrow_and_update().clone();
-        cluster.note_standing(&standing);
-        if standing.is_ready && announced != Some(standing.term) {
-            announced = Some(standing.term);
-            cluster.note_election(&group, standing.term);
-            let announcing = Rc::clone(&cluster).announce(group.clone(), standing.term);
+        let raft_state = raft_states.borrow_and_update().clone();
+        cluster.on_raft_state(&raft_state);
+        if raft_state.is_ready && announced != Some(raft_state.term) {
+            announced = Some(raft_state.term);
+            cluster.record_election(&group, raft_state.term);
+            let announcing = Rc::clone(&cluster).announce(group.clone(), raft_state.term);
             cluster.tasks.spawn(announcing);
         }
-        if standings.changed().await.is_err() {
+        if raft_states.changed().await.is_err() {
             return;
         }
     }
@@ -37,22 +37,22 @@ pub(super) async fn follow_shard(cluster: Rc<Cluster>, group: GroupHandle) {
 impl Cluster {
     /// Updates the leader hint from the local shard group. A newly elected leader counts even
     /// before it is ready; its clients wait for that.
-    fn note_standing(&self, standing: &Standing) {
+    fn on_raft_state(&self, raft_state: &RaftState) {
         let shard = self.formation().shard().id;
-        let term = Term(standing.term);
-        let leader = match standing.role {
+        let term = Term(raft_state.term);
+        let leader = match raft_state.role {
             Role::Leader => Some(self.formation().me()),
-            _ => standing.leader.and_then(|leader| self.node_id(leader)),
+            _ => raft_state.leader.and_then(|leader| self.node_id(leader)),
         };
         match leader {
-            Some(leader) => self.note_leader(shard, leader, term),
-            None => self.hint(|hints| hints.lost(shard, term)),
+            Some(leader) => self.record_leader_hint(shard, leader, term),
+            None => self.update_hints(|hints| hints.record_no_leader(shard, term)),
         }
     }
 
     /// Records a hint that `leader` leads `shard` in `term`.
-    pub(super) fn note_leader(&self, shard: ShardId, leader: NodeId, term: Term) {
-        self.hint(|hints| hints.note(shard, leader, term));
+    pub(super) fn record_leader_hint(&self, shard: ShardId, leader: NodeId, term: Term) {
+        self.update_hints(|hints| hints.record_leader(shard, leader, term));
     }
 
     /// Announces to all peers, and records in the topology, that this node leads its shard in
@@ -60,15 +60,15 @@ impl Cluster {
     async fn announce(self: Rc<Self>, group: GroupHandle, term: u64) {
         let shard = self.formation().shard().id;
         let me = self.formation().me();
-        for node in self.others() {
+        for node in self.peer_ids() {
             let shard = group.group().clone();
-            let news = Announcement { shard, leader: me.raft_id(), term };
+            let announcement = Announcement { shard, leader: me.raft_id(), term };
             let cluster = Rc::clone(&self);
             self.tasks.spawn(async move {
                 let cluster_id = cluster.cluster_id();
-                let told = cluster.peers().announce(node.raft_id(), &cluster_id, news);
+                let sent = cluster.peers().announce(node.raft_id(), &cluster_id, announcement);
                 // A node that misses the announcement learns the leader from the next ping.
-                if let Ok(Err(error)) = timeout(cluster.timing().rpc_timeout(), told).await {
+                if let Ok(Err(error)) = timeout(cluster.timing().rpc_timeout(), sent).await {
                     tracing::debug!(%node, %error, "failed to announce leadership");
                 }
             });
@@ -78,42 +78,42 @@ impl Cluster {
         // The topology rejects the change until the cluster is formed.
         let mut changes = self.changes();
         while !self.is_formed() && changes.changed().await.is_ok() {}
-        self.insist(&change, is_wanted).await;
+        self.propose_with_retry(&change, is_wanted).await;
     }
 
     /// Announces the shard's new leader to all live peers. Called before shutdown, so that peers do
     /// not redirect clients back to this node.
-    pub async fn name_successor(&self) {
+    pub async fn announce_successor(&self) {
         let Some(group) = self.shard_group() else { return };
-        let standing = group.watch().borrow().clone();
-        let successor = standing.leader.filter(|leader| *leader != self.raft_id());
+        let raft_state = group.watch().borrow().clone();
+        let successor = raft_state.leader.filter(|leader| *leader != self.raft_id());
         let Some(leader) = successor else { return };
-        let news = Announcement { shard: group.group().clone(), leader, term: standing.term };
+        let announcement = Announcement { shard: group.group().clone(), leader, term: raft_state.term };
         let (peers, cluster_id) = (self.peers(), self.cluster_id());
         let is_reachable = |node: &NodeId| self.health_of(*node).liveness != Liveness::Failed;
-        let told = self.others().into_iter().filter(is_reachable).map(|node| {
-            let news = news.clone();
+        let sent = self.peer_ids().into_iter().filter(is_reachable).map(|node| {
+            let announcement = announcement.clone();
             timeout(
                 self.timing().shutdown_timeout(),
-                peers.announce(node.raft_id(), &cluster_id, news),
+                peers.announce(node.raft_id(), &cluster_id, announcement),
             )
         });
-        join_all(told).await;
+        join_all(sent).await;
     }
 
     /// Handles a leader announcement. Unknown nodes are ignored; the topology will supply the
     /// leader later.
-    pub(super) fn heard(&self, announcement: &Announcement) {
+    pub(super) fn on_announcement(&self, announcement: &Announcement) {
         let Announcement { shard, leader, term } = announcement;
         if let (Ok(shard), Some(leader)) = (shard.0.parse(), self.node_id(*leader)) {
-            self.note_leader(shard, leader, Term(*term));
+            self.record_leader_hint(shard, leader, Term(*term));
         }
     }
 
-    fn hint(&self, change: impl FnOnce(&mut quoris_topology::LeaderHints) -> bool) {
-        let is_news = change(&mut self.hints.borrow_mut());
-        if is_news {
-            self.turn(Turn::Leaders);
+    fn update_hints(&self, change: impl FnOnce(&mut quoris_topology::LeaderHints) -> bool) {
+        let is_current = change(&mut self.hints.borrow_mut());
+        if is_current {
+            self.notify_routing_change(RoutingChange::Leaders);
         }
     }
 }

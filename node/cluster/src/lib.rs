@@ -34,23 +34,23 @@ mod addresses;
 mod admin;
 mod balance;
 mod bus;
-mod chronicle;
+mod events;
 mod discovery;
 mod drain;
-mod facts;
+mod status;
 #[cfg(test)]
 pub mod fixture;
-mod followed;
+mod redis_replicas;
 mod formation;
-mod founding;
+mod bootstrap;
 mod health;
 mod identity;
 mod invitations;
 mod joining;
 mod leaders;
-mod machine;
+mod state_machine;
 mod members;
-mod messages;
+mod pubsub;
 mod migrations;
 mod options;
 mod own_address;
@@ -58,7 +58,7 @@ mod pings;
 mod probe;
 mod proposals;
 mod removal;
-mod reports;
+mod digests;
 mod routes;
 mod tasks;
 mod users;
@@ -73,34 +73,34 @@ use std::time::Duration;
 
 use quoris_consensus::{
     self as consensus, Backoff, GroupError, GroupHandle, GroupId, GroupOptions, LogKind, RaftId,
-    Sizes, Timing, Transport,
+    CompactionLimits, Timing, Transport,
 };
 use quoris_storage::{Disk, Meta, MetaError};
 use quoris_topology::{
     ClusterId, Epoch, JobId, LeaderHints, NodeId, Plan, PlanKey, ShardId, Topology,
 };
-use quoris_world::journal::{Event, Journal};
-use quoris_world::{Clock, World};
+use quoris_world::event_log::{Event, EventLog};
+use quoris_world::{Clock, Env};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-pub use self::acceptance::{NotTaken, PlanState};
+pub use self::acceptance::{AcceptPlanError, PlanState};
 pub use self::addresses::Addresses;
 pub use self::admin::ClusterAdmin;
-pub use self::bus::OpenBus;
-pub use self::facts::{Primary, Replica};
+pub use self::bus::BusListeners;
+pub use self::status::{Primary, Replica};
 pub use self::formation::{Formation, FormationError};
-use self::health::Moment;
+use self::health::Timestamp;
 pub use self::identity::{Identity, raft_id};
-pub use self::invitations::{NotForgotten, Place};
+pub use self::invitations::{ForgetError, ShardChoice};
 pub use self::joining::JoinState;
-use self::machine::{TopologyMachine, Waiting};
-pub use self::migrations::Progress;
+use self::state_machine::{TopologyMachine, PendingProposals};
+pub use self::migrations::MigrationProgress;
 pub use self::options::{ClusterOptions, LocalAddress};
 use self::own_address::OwnAddress;
 use self::removal::Removal;
-pub use self::reports::Comparison;
-use self::reports::Reports;
+pub use self::digests::DigestComparison;
+use self::digests::DigestReports;
 pub use self::routes::Route;
 use self::tasks::Tasks;
 use self::versions::Versions;
@@ -110,7 +110,7 @@ const SNAPSHOT_LOG_BYTES: u64 = 1 << 20;
 
 /// Which input to command routing has changed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Turn {
+pub enum RoutingChange {
     /// The topology (slots, nodes, addresses) or the node's membership state.
     Topology,
     /// The leader hints.
@@ -128,7 +128,7 @@ pub struct Cluster {
     /// Decrypts plans sent to this node. Regenerated at every start.
     plan_key: PlanKey,
     /// The plan that takes effect at the next start.
-    accepted: RefCell<Option<Plan>>,
+    accepted_plan: RefCell<Option<Plan>>,
     /// The latest applied topology or, until the group applies one, the stored copy or the plan.
     topology: RefCell<Rc<Topology>>,
     is_formed: Cell<bool>,
@@ -141,31 +141,31 @@ pub struct Cluster {
     awaits_join: Cell<bool>,
     own_address: RefCell<OwnAddress>,
     hints: RefCell<LeaderHints>,
-    health: RefCell<health::Peers>,
+    health: RefCell<health::FailureDetector>,
     /// The epoch at which the topology voters were last found to be optimal.
-    weighed: Cell<Option<Epoch>>,
+    voters_checked_at: Cell<Option<Epoch>>,
     /// The voters of each shard, as reported by its leader.
-    voters: RefCell<BTreeMap<ShardId, BTreeSet<RaftId>>>,
+    shard_voters: RefCell<BTreeMap<ShardId, BTreeSet<RaftId>>>,
     versions: Versions,
     /// The ACL version that each peer last reported.
-    heard_users: RefCell<BTreeMap<NodeId, u64>>,
-    reports: RefCell<Reports>,
+    peer_user_versions: RefCell<BTreeMap<NodeId, u64>>,
+    digests: RefCell<DigestReports>,
     /// The progress of each slot migration.
-    progress: RefCell<BTreeMap<JobId, Progress>>,
+    progress: RefCell<BTreeMap<JobId, MigrationProgress>>,
     addresses: Addresses,
     searches: RefCell<discovery::Searches>,
     /// The peers that were unreachable when the current round of pings began.
     unreachable: RefCell<Vec<RaftId>>,
-    drained: drain::Drained,
-    followed: followed::Followed,
+    drained: drain::DrainState,
+    redis_replicas: redis_replicas::RedisReplicaState,
     /// Failed peers, tracked for the event log.
-    missing: RefCell<chronicle::Missing>,
-    journal: Rc<dyn Journal>,
-    waiting: Waiting,
+    failed_peers: RefCell<events::FailedPeers>,
+    event_log: Rc<dyn EventLog>,
+    pending_proposals: PendingProposals,
     peers: consensus::Peers,
     groups: RefCell<Option<Groups>>,
     changes: watch::Sender<()>,
-    turned: OnceCell<Box<dyn Fn(Turn)>>,
+    on_routing_change: OnceCell<Box<dyn Fn(RoutingChange)>>,
     tasks: Tasks,
 }
 
@@ -187,28 +187,28 @@ impl Cluster {
         options: ClusterOptions,
         (addresses, peers): (Addresses, consensus::Peers),
         engine_version: u32,
-        world: &World<T>,
+        env: &Env<T>,
     ) -> Result<Rc<Self>, MetaError> {
-        let meta = Arc::clone(&world.meta);
-        let topology = formation.first_topology(&*meta)?;
+        let meta = Arc::clone(&env.meta);
+        let topology = formation.initial_topology(&*meta)?;
         let own_address = OwnAddress::load(&*meta, &options.address)?;
-        let removal = Removal::known(formation::was_removed(&*meta)?);
+        let removal = Removal::new(formation::was_removed(&*meta)?);
         addresses.record(&topology);
         let versions = Versions::load(engine_version, &*meta)?;
-        versions.judge(formation.me(), &topology);
+        versions.negotiate(formation.me(), &topology);
         let claim = formation::stored_claim(&*meta)?;
         if let Some(path) = formation.preserved_writes() {
-            world.journal.note(Event::WritesLost { path: path.display().to_string() });
+            env.event_log.record(Event::WritesLost { path: path.display().to_string() });
         }
         let cluster = Rc::new(Self {
             formation,
             options: RefCell::new(Rc::new(options)),
-            clock: Rc::clone(&world.clock),
+            clock: Rc::clone(&env.clock),
             meta,
-            disk: Arc::clone(&world.disk),
-            dir: world.data.path().to_owned(),
-            plan_key: PlanKey::new(world.entropy.next_key()),
-            accepted: RefCell::default(),
+            disk: Arc::clone(&env.disk),
+            dir: env.data.path().to_owned(),
+            plan_key: PlanKey::new(env.entropy.next_key()),
+            accepted_plan: RefCell::default(),
             topology: RefCell::new(Rc::new(topology)),
             is_formed: Cell::new(false),
             is_down: Cell::new(false),
@@ -218,24 +218,24 @@ impl Cluster {
             own_address: RefCell::new(own_address),
             hints: RefCell::default(),
             health: RefCell::default(),
-            weighed: Cell::default(),
-            voters: RefCell::default(),
+            voters_checked_at: Cell::default(),
+            shard_voters: RefCell::default(),
             versions,
-            heard_users: RefCell::default(),
-            reports: RefCell::default(),
+            peer_user_versions: RefCell::default(),
+            digests: RefCell::default(),
             progress: RefCell::default(),
             addresses,
             searches: RefCell::default(),
             unreachable: RefCell::default(),
-            drained: drain::Drained::default(),
-            followed: followed::Followed::default(),
-            missing: RefCell::default(),
-            journal: Rc::clone(&world.journal),
-            waiting: Waiting::default(),
+            drained: drain::DrainState::default(),
+            redis_replicas: redis_replicas::RedisReplicaState::default(),
+            failed_peers: RefCell::default(),
+            event_log: Rc::clone(&env.event_log),
+            pending_proposals: PendingProposals::default(),
             peers,
             groups: RefCell::new(None),
             changes: watch::channel(()).0,
-            turned: OnceCell::new(),
+            on_routing_change: OnceCell::new(),
             tasks: Tasks::default(),
         });
         cluster.refresh_join_state();
@@ -252,36 +252,36 @@ impl Cluster {
         self: &Rc<Self>,
         shard: GroupHandle,
         timing: Timing,
-        world: &consensus::World,
-        turned: impl Fn(Turn) + 'static,
+        env: &consensus::GroupEnv,
+        on_routing_change: impl Fn(RoutingChange) + 'static,
     ) -> Result<(), GroupError> {
-        assert!(self.turned.set(Box::new(turned)).is_ok(), "a cluster is started once");
+        assert!(self.on_routing_change.set(Box::new(on_routing_change)).is_ok(), "a cluster is started once");
         let weak = Rc::downgrade(self);
-        let machine = TopologyMachine::new(self.waiting.clone(), move |topology| {
+        let machine = TopologyMachine::new(self.pending_proposals.clone(), move |topology| {
             if let Some(cluster) = weak.upgrade() {
-                cluster.agreed(topology);
+                cluster.on_topology_applied(topology);
             }
         });
         let machine = Rc::new(RefCell::new(machine));
-        let outcomes = self.waiting.outcomes();
+        let outcomes = self.pending_proposals.outcomes();
         let options = self.group_options(timing);
-        let topology = GroupHandle::start(options, machine, outcomes, world).await?;
+        let topology = GroupHandle::start(options, machine, outcomes, env).await?;
         *self.groups.borrow_mut() = Some(Groups { shard: shard.clone(), topology });
-        self.found(&shard).await?;
+        self.bootstrap_groups(&shard).await?;
         if self.is_removed() {
-            self.retire();
+            self.stop_campaigning();
         }
-        self.tasks.spawn(members::keep_record(Rc::clone(self)));
-        self.tasks.spawn(members::keep_topology(Rc::clone(self)));
-        self.tasks.spawn(members::keep_shard(Rc::clone(self), shard.clone()));
-        self.tasks.spawn(leaders::follow_shard(Rc::clone(self), shard.clone()));
-        self.tasks.spawn(balance::keep_balance(Rc::clone(self), shard));
+        self.tasks.spawn(members::maintain_topology(Rc::clone(self)));
+        self.tasks.spawn(members::reconcile_topology_members(Rc::clone(self)));
+        self.tasks.spawn(members::reconcile_shard_members(Rc::clone(self), shard.clone()));
+        self.tasks.spawn(leaders::watch_shard_leader(Rc::clone(self), shard.clone()));
+        self.tasks.spawn(balance::balance_leaders(Rc::clone(self), shard));
         for group in self.shard_group().into_iter().chain(self.topology_group()) {
-            self.tasks.spawn(chronicle::note_integrity(Rc::clone(self), group.clone()));
-            self.tasks.spawn(drain::keep_drained(Rc::clone(self), group));
+            self.tasks.spawn(events::record_integrity_events(Rc::clone(self), group.clone()));
+            self.tasks.spawn(drain::enforce_drain(Rc::clone(self), group));
         }
-        self.tasks.spawn(own_address::keep_recorded(Rc::clone(self)));
-        self.tasks.spawn(pings::ping_all(Rc::clone(self)));
+        self.tasks.spawn(own_address::sync_recorded_address(Rc::clone(self)));
+        self.tasks.spawn(pings::ping_loop(Rc::clone(self)));
         Ok(())
     }
 
@@ -294,9 +294,9 @@ impl Cluster {
             durability: consensus::Durability::Always,
             log: LogKind::Meta,
             data_dir: self.dir.clone(),
-            has_replicas: !self.is_alone(),
+            has_replicas: !self.is_single_node(),
             // Keep a log tail so that slightly lagging nodes need no snapshot.
-            sizes: Sizes { snapshot_after: SNAPSHOT_LOG_BYTES, kept: SNAPSHOT_LOG_BYTES / 16 },
+            compaction: CompactionLimits { snapshot_after: SNAPSHOT_LOG_BYTES, retained: SNAPSHOT_LOG_BYTES / 16 },
         }
     }
 
@@ -332,13 +332,13 @@ impl Cluster {
         }
         *self.options.borrow_mut() = Rc::new(options);
         self.refresh_join_state();
-        self.judge_coverage();
+        self.update_coverage();
         self.changes.send_replace(());
-        self.turn(Turn::Topology);
+        self.notify_routing_change(RoutingChange::Topology);
     }
 
     /// Whether the topology contains exactly one node.
-    pub fn is_alone(&self) -> bool {
+    pub fn is_single_node(&self) -> bool {
         self.topology.borrow().nodes().len() == 1
     }
 
@@ -371,7 +371,7 @@ impl Cluster {
     }
 
     /// Sets the encryption mode of the cluster bus.
-    pub fn protect_bus(&self, encryption: consensus::Encryption) {
+    pub fn set_bus_encryption(&self, encryption: consensus::Encryption) {
         self.peers.tls().set(encryption);
     }
 
@@ -404,7 +404,7 @@ impl Cluster {
         self.is_formed.get()
     }
 
-    fn others(&self) -> Vec<NodeId> {
+    fn peer_ids(&self) -> Vec<NodeId> {
         let me = self.formation.me();
         self.topology().nodes().map(|node| node.id).filter(|node| *node != me).collect()
     }
@@ -419,14 +419,14 @@ impl Cluster {
         self.changes.subscribe()
     }
 
-    fn now(&self) -> Moment {
-        Moment { at: Instant::now(), unix_ms: self.clock.unix_ms() }
+    fn now(&self) -> Timestamp {
+        Timestamp { at: Instant::now(), unix_ms: self.clock.unix_ms() }
     }
 
     /// Returns the offset reported to peers and clients. It is 0 until this replica has caught up
     /// and votes.
-    fn shown_offset(&self) -> u64 {
-        if self.shard_group().is_some_and(|group| group.votes()) { self.offset() } else { 0 }
+    fn advertised_offset(&self) -> u64 {
+        if self.shard_group().is_some_and(|group| group.is_voter()) { self.offset() } else { 0 }
     }
 
     /// Returns the shard's applied index plus one, or 0 if nothing is applied, as in
@@ -439,44 +439,44 @@ impl Cluster {
     /// Whether `applied` is older than the local copy. The group replays its log at every start and
     /// for every joining node. Adopting those old states would readmit deleted users and lose the
     /// current addresses of the peers that are needed for a quorum.
-    fn is_history(&self, told: &Topology) -> bool {
+    fn is_stale_topology(&self, applied: &Topology) -> bool {
         let age = |it: &Topology| (it.epoch(), it.user_version(), it.function_version());
-        let knows_me = told.node(self.formation.me()).is_some() || told.was_removed(self.raft_id());
-        !knows_me || age(told) < age(&self.topology())
+        let knows_me = applied.node(self.formation.me()).is_some() || applied.was_removed(self.raft_id());
+        !knows_me || age(applied) < age(&self.topology())
     }
 
     /// Adopts a topology that the topology group has applied.
-    fn agreed(&self, topology: &Topology) {
-        if self.is_history(topology) {
+    fn on_topology_applied(&self, topology: &Topology) {
+        if self.is_stale_topology(topology) {
             return;
         }
         let was_formed = self.is_formed.replace(true);
         self.addresses.record(topology);
         self.hints.borrow_mut().retain_known(topology);
         self.health.borrow_mut().retain(|node| topology.node(node).is_some());
-        self.voters.borrow_mut().retain(|shard, _| topology.shard(*shard).is_some());
-        self.heard_users.borrow_mut().retain(|node, _| topology.node(*node).is_some());
-        self.versions.judge(self.formation.me(), topology);
-        if let Err(error) = formation::remember_topology(&*self.meta, topology) {
+        self.shard_voters.borrow_mut().retain(|shard, _| topology.shard(*shard).is_some());
+        self.peer_user_versions.borrow_mut().retain(|node, _| topology.node(*node).is_some());
+        self.versions.negotiate(self.formation.me(), topology);
+        if let Err(error) = formation::store_topology(&*self.meta, topology) {
             tracing::warn!(%error, "failed to store the topology for the next start");
         }
         let before = self.topology.replace(Rc::new(topology.clone()));
         self.refresh_join_state();
         // Do not log changes made while this node was down; the other nodes have logged them.
         if was_formed {
-            self.note_changes(&before, topology);
+            self.record_topology_changes(&before, topology);
         }
-        self.judge_coverage();
+        self.update_coverage();
         if topology.was_removed(self.raft_id()) {
-            self.learn_of_removal();
+            self.on_removed();
         }
         self.changes.send_replace(());
-        self.turn(Turn::Topology);
+        self.notify_routing_change(RoutingChange::Topology);
     }
 
-    fn turn(&self, what: Turn) {
-        if let Some(turned) = self.turned.get() {
-            turned(what);
+    fn notify_routing_change(&self, change: RoutingChange) {
+        if let Some(on_routing_change) = self.on_routing_change.get() {
+            on_routing_change(change);
         }
     }
 }

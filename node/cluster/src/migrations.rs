@@ -3,7 +3,7 @@
 use std::io;
 
 use futures::Stream;
-use quoris_consensus::Receipts;
+use quoris_consensus::ChunkAckStream;
 use quoris_proto::migration::{Opening, Parcel};
 use quoris_topology::migration::{Side, Step};
 use quoris_topology::{Change, JobId, Migration, NodeId, ShardId};
@@ -14,7 +14,7 @@ use super::Cluster;
 /// A job's progress as reported by its source leader. Carried in pings.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Progress {
+pub struct MigrationProgress {
     pub attempt: u32,
     /// The slots are sealed, so their clients are waiting for the decision.
     pub is_sealed: bool,
@@ -34,20 +34,20 @@ impl Cluster {
     ///
     /// # Errors
     /// Returns an error if the peer is unreachable or rejects the stream.
-    pub async fn transfer(
+    pub async fn open_migration_stream(
         &self,
         to: NodeId,
         (job, attempt): (JobId, u32),
-        parcels: impl Stream<Item = Parcel> + Send + 'static,
-    ) -> io::Result<Receipts> {
-        let opening = Opening {
+        chunks: impl Stream<Item = Parcel> + Send + 'static,
+    ) -> io::Result<ChunkAckStream> {
+        let header = Opening {
             cluster_id: self.cluster_id(),
             from: self.raft_id(),
             to: to.raft_id(),
             job: job.as_bytes().to_vec().into(),
             attempt: attempt.into(),
         };
-        self.peers().transfer(opening, parcels).await
+        self.peers().open_migration_stream(header, chunks).await
     }
 
     /// Returns a shard's last known leader.
@@ -58,33 +58,33 @@ impl Cluster {
     }
 
     /// Builds the change for a migration step, stamped with the current time.
-    pub fn step(&self, id: JobId, step: Step) -> Change {
+    pub fn migration_step(&self, id: JobId, step: Step) -> Change {
         Change::AdvanceMigration { id, step, at_ms: self.clock.unix_ms() }
     }
 
     /// Proposes, until it is recorded, that one side of a job has cleaned up.
-    pub async fn settle(&self, id: JobId, side: Side) {
+    pub async fn settle_migration(&self, id: JobId, side: Side) {
         let is_open = |job: &Migration| match side {
             Side::Source => !job.source_settled,
             Side::Target => !job.target_settled,
         };
         let is_wanted = || self.topology().migration(id).is_some_and(is_open);
-        self.insist(&Change::SettleMigration { id, side }, is_wanted).await;
+        self.propose_with_retry(&Change::SettleMigration { id, side }, is_wanted).await;
     }
 
     /// Returns a job's last known progress.
-    pub fn progress_of(&self, job: JobId) -> Option<Progress> {
+    pub fn progress_of(&self, job: JobId) -> Option<MigrationProgress> {
         self.progress.borrow().get(&job).cloned()
     }
 
     /// Records the progress of a job that this node runs.
-    pub fn note_progress(&self, job: JobId, progress: Progress) {
+    pub fn set_progress(&self, job: JobId, progress: MigrationProgress) {
         self.progress.borrow_mut().insert(job, progress);
     }
 
     /// Returns the progress of the jobs whose source shard this node leads.
-    pub(super) fn own_progress(&self) -> Vec<(JobId, Progress)> {
-        if !self.leads() {
+    pub(super) fn own_progress(&self) -> Vec<(JobId, MigrationProgress)> {
+        if !self.is_leader() {
             return Vec::new();
         }
         let (topology, home) = (self.topology(), self.formation().shard().id);
@@ -93,10 +93,10 @@ impl Cluster {
     }
 
     /// Merges the progress from a peer's ping and drops unknown jobs.
-    pub(super) fn hear_progress(&self, told: Vec<(JobId, Progress)>) {
+    pub(super) fn merge_progress(&self, reported: Vec<(JobId, MigrationProgress)>) {
         let topology = self.topology();
         let mut known = self.progress.borrow_mut();
         known.retain(|job, _| topology.migration(*job).is_some());
-        known.extend(told.into_iter().filter(|(job, _)| topology.migration(*job).is_some()));
+        known.extend(reported.into_iter().filter(|(job, _)| topology.migration(*job).is_some()));
     }
 }

@@ -118,7 +118,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_has_changed_here_is_announced_anew() {
+    fn only_changed_parts_override_recorded_address() {
         let recorded = local("192.0.2.1", 30000).to_address();
         let last = local("", 7000).to_address();
         let table = [

@@ -63,7 +63,7 @@ impl OwnAddress {
     fn set_baseline(&mut self, meta: &dyn Meta, local: Address) -> Result<(), MetaError> {
         self.discovered = None;
         if self.baseline.as_ref() != Some(&local) {
-            formation::remember_local_address(meta, &local)?;
+            formation::store_local_address(meta, &local)?;
             self.baseline = Some(local);
         }
         if !self.changed.is_empty() {
@@ -75,7 +75,7 @@ impl OwnAddress {
 }
 
 /// Keeps this node's address in the topology up to date.
-pub(super) async fn keep_recorded(cluster: Rc<Cluster>) {
+pub(super) async fn sync_recorded_address(cluster: Rc<Cluster>) {
     let mut changes = cluster.changes();
     // The address of the latest proposal that completed.
     let mut proposed = None;
@@ -92,7 +92,7 @@ pub(super) async fn keep_recorded(cluster: Rc<Cluster>) {
             if must_propose || !is_recorded() {
                 let node = cluster.formation().me();
                 let change = Change::SetAddress { node, address: address.clone() };
-                cluster.insist(&change, || is_current() && (must_propose || !is_recorded())).await;
+                cluster.propose_with_retry(&change, || is_current() && (must_propose || !is_recorded())).await;
                 proposed = is_current().then(|| address.clone());
             }
             if is_current() && is_recorded() {
@@ -161,7 +161,7 @@ mod tests {
     fn a_change_is_remembered_after_a_restart_with_the_former_configuration() {
         let meta = DiskMeta::open(MemoryDisk::new().mount(), Path::new("meta")).unwrap();
         let at = |port| LocalAddress { port, bus_port: 17000, ..LocalAddress::default() };
-        formation::remember_local_address(&meta, &at(7000).to_address()).unwrap();
+        formation::store_local_address(&meta, &at(7000).to_address()).unwrap();
         OwnAddress::load(&meta, &at(7001)).unwrap();
 
         let mut own = OwnAddress::load(&meta, &at(7000)).unwrap();

@@ -17,14 +17,14 @@ use tokio::time::{MissedTickBehavior, interval, timeout};
 
 use super::discovery::Discovery;
 use super::probe::QuorumLoss;
-use super::removal::Notice;
-use super::reports::Report;
-use super::{Cluster, Moment, Progress, versions};
+use super::removal::RemovalNotice;
+use super::digests::DigestReport;
+use super::{Cluster, Timestamp, MigrationProgress, versions};
 
 /// The sender's status, in a ping or its reply. Fields may be added; older releases ignore unknown
 /// ones.
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
-struct News {
+struct PingPayload {
     address: Address,
     #[serde(default)]
     discovery: Discovery,
@@ -48,10 +48,10 @@ struct News {
     #[serde(default)]
     users: u64,
     /// The sender's latest state digest.
-    verified: Option<Report>,
+    verified: Option<DigestReport>,
     /// In a reply: the recipient was removed from the cluster.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    removed: Option<Notice>,
+    removed: Option<RemovalNotice>,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     is_drained: bool,
     /// The sender has Redis replicas (PSYNC).
@@ -59,7 +59,7 @@ struct News {
     is_followed: bool,
     /// The progress of the migrations that the sender runs as source leader.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    moves: Vec<(JobId, Progress)>,
+    moves: Vec<(JobId, MigrationProgress)>,
     #[serde(default)]
     quorum_loss: QuorumLoss,
 }
@@ -69,19 +69,19 @@ fn oldest() -> u32 {
 }
 
 /// Background task that pings every peer once per ping interval.
-pub(super) async fn ping_all(cluster: Rc<Cluster>) {
+pub(super) async fn ping_loop(cluster: Rc<Cluster>) {
     let mut rounds = interval(cluster.timing().ping_interval());
     rounds.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         rounds.tick().await;
-        cluster.note_silence();
+        cluster.record_liveness_changes();
         cluster.unreachable.replace(cluster.unreachable_peers());
         for node in cluster.unlisted_members() {
             cluster.tasks.spawn(ping_unlisted(Rc::clone(&cluster), node));
         }
-        for node in cluster.others() {
+        for node in cluster.peer_ids() {
             let now = cluster.now();
-            if cluster.health.borrow_mut().ping(node, now) {
+            if cluster.health.borrow_mut().begin_ping(node, now) {
                 cluster.tasks.spawn(ping(Rc::clone(&cluster), node));
             }
         }
@@ -90,70 +90,70 @@ pub(super) async fn ping_all(cluster: Rc<Cluster>) {
 
 /// Pings a peer, waits for the reply and updates the failure detector.
 pub(super) async fn ping(cluster: Rc<Cluster>, node: NodeId) {
-    let answer = cluster.exchange_news(node.raft_id()).await;
+    let result = cluster.exchange_ping(node.raft_id()).await;
     let now = cluster.now();
-    cluster.on_ping_outcome(node.raft_id(), answer.is_ok());
-    match answer {
-        Ok(news) => {
-            let offset = cluster.learn(node, news, true);
-            cluster.health.borrow_mut().pong(node, offset, now);
+    cluster.on_ping_outcome(node.raft_id(), result.is_ok());
+    match result {
+        Ok(payload) => {
+            let offset = cluster.apply_gossip(node, payload, true);
+            cluster.health.borrow_mut().on_pong(node, offset, now);
         }
         Err(error) => {
             tracing::debug!(%node, %error, "ping failed");
-            cluster.falls_silent(node, now);
+            cluster.on_ping_failed(node, now);
         }
     }
 }
 
 /// Pings a group member that is not in the topology, only to keep track of its address.
 async fn ping_unlisted(cluster: Rc<Cluster>, node: RaftId) {
-    let is_answered = cluster.exchange_news(node).await.is_ok();
+    let is_answered = cluster.exchange_ping(node).await.is_ok();
     cluster.on_ping_outcome(node, is_answered);
 }
 
 impl Cluster {
     /// Sends a ping. The reply is `None` if this release cannot parse it.
-    async fn exchange_news(self: &Rc<Self>, node: RaftId) -> io::Result<Option<News>> {
-        let (cluster_id, news) = (self.cluster_id(), self.news(None, self.discovery_for(node)));
-        let reply = self.peers().exchange(self.raft_id(), node, &cluster_id, news);
+    async fn exchange_ping(self: &Rc<Self>, node: RaftId) -> io::Result<Option<PingPayload>> {
+        let (cluster_id, payload) = (self.cluster_id(), self.encode_ping(None, self.discovery_for(node)));
+        let reply = self.peers().exchange_status(self.raft_id(), node, &cluster_id, payload);
         let reply = timeout(self.timing().rpc_timeout(), reply).await??;
-        let news: Option<News> = serde_json::from_slice(&reply).ok();
-        if let Some(news) = &news {
-            self.on_reply_addresses(node, &news.address, &news.discovery);
+        let payload: Option<PingPayload> = serde_json::from_slice(&reply).ok();
+        if let Some(payload) = &payload {
+            self.on_reply_addresses(node, &payload.address, &payload.discovery);
         }
-        Ok(news)
+        Ok(payload)
     }
 
     /// Handles an incoming ping and returns the encoded reply.
-    pub(super) fn asked(&self, from: RaftId, at: IpAddr, news: &[u8]) -> Bytes {
-        let news: Option<News> = serde_json::from_slice(news).ok();
-        let discovery = news.as_ref().map_or_else(Discovery::default, |news| {
-            self.on_ping_addresses(from, at, &news.address, &news.discovery)
+    pub(super) fn on_ping(&self, from: RaftId, at: IpAddr, payload: &[u8]) -> Bytes {
+        let payload: Option<PingPayload> = serde_json::from_slice(payload).ok();
+        let discovery = payload.as_ref().map_or_else(Discovery::default, |payload| {
+            self.on_ping_addresses(from, at, &payload.address, &payload.discovery)
         });
-        let shard = news.as_ref().and_then(|news| news.shard);
+        let shard = payload.as_ref().and_then(|payload| payload.shard);
         if let Some(node) = self.node_id(from) {
-            let offset = self.learn(node, news, false);
-            self.health.borrow_mut().asked(node, offset, self.now());
+            let offset = self.apply_gossip(node, payload, false);
+            self.health.borrow_mut().on_ping_received(node, offset, self.now());
         }
-        let notice = self.topology().was_removed(from).then(|| self.notice_for(from, shard));
-        self.news(notice, discovery)
+        let notice = self.topology().was_removed(from).then(|| self.removal_notice_for(from, shard));
+        self.encode_ping(notice, discovery)
     }
 
-    fn falls_silent(&self, node: NodeId, now: Moment) {
-        self.health.borrow_mut().silence(node, now);
+    fn on_ping_failed(&self, node: NodeId, now: Timestamp) {
+        self.health.borrow_mut().on_ping_failed(node, now);
         self.forget_notice(node);
     }
 
-    pub(super) fn news(&self, removed: Option<Notice>, discovery: Discovery) -> Bytes {
+    pub(super) fn encode_ping(&self, removed: Option<RemovalNotice>, discovery: Discovery) -> Bytes {
         let shard = self.shard_group();
         let led = shard.filter(GroupHandle::is_leader);
         let leads = led.as_ref().map(|group| Term(group.term()));
         let voters = led.map(|group| group.watch().borrow().voters.clone()).unwrap_or_default();
-        let (address, applied, verified) = (self.address(), self.shown_offset(), self.own_report());
+        let (address, applied, verified) = (self.address(), self.advertised_offset(), self.own_digest());
         let engine_version = self.versions.newest();
         let (is_drained, moves) = (self.is_drained(), self.own_progress());
         let users = self.topology().user_version();
-        let news = News {
+        let payload = PingPayload {
             address,
             discovery,
             shard: Some(self.formation.shard().id),
@@ -166,18 +166,18 @@ impl Cluster {
             verified,
             removed,
             is_drained,
-            is_followed: self.followed.is_here.get(),
+            is_followed: self.redis_replicas.has_local.get(),
             moves,
             quorum_loss: self.quorum_loss(),
         };
-        serde_json::to_vec(&news).expect("all map keys are strings").into()
+        serde_json::to_vec(&payload).expect("all map keys are strings").into()
     }
 
     /// Applies a peer's gossip and returns its replication offset. A payload that could not be
     /// parsed is ignored and yields 0. Removal notices are accepted only from replies.
-    fn learn(&self, node: NodeId, news: Option<News>, is_answer: bool) -> u64 {
-        let Some(news) = news else { return 0 };
-        let News {
+    fn apply_gossip(&self, node: NodeId, payload: Option<PingPayload>, is_reply: bool) -> u64 {
+        let Some(payload) = payload else { return 0 };
+        let PingPayload {
             address: _,
             discovery: _,
             shard: _,
@@ -193,25 +193,25 @@ impl Cluster {
             is_followed,
             moves,
             quorum_loss,
-        } = news;
+        } = payload;
         self.health.borrow_mut().set_quorum_loss(node, quorum_loss, self.now());
-        self.hear_users(node, users);
-        self.hear_progress(moves);
-        self.hear_drained(node, is_drained);
-        if is_answer {
-            self.take_notice(node, removed);
+        self.set_peer_user_version(node, users);
+        self.merge_progress(moves);
+        self.set_peer_drained(node, is_drained);
+        if is_reply {
+            self.on_removal_notice(node, removed);
         }
         self.learn_version(node, engine_version);
         let shard = self.topology().node(node).map(|node| node.shard);
         if let (Some(shard), Some(term)) = (shard, leads) {
-            self.note_leader(shard, node, term);
-            self.voters.borrow_mut().insert(shard, voters);
+            self.record_leader_hint(shard, node, term);
+            self.shard_voters.borrow_mut().insert(shard, voters);
         }
         if shard == Some(self.formation.shard().id) {
             self.learn_relayed_versions(shard_versions);
-            self.hear_report(node.raft_id(), verified);
+            self.on_peer_digest(node.raft_id(), verified);
             if is_followed {
-                self.hear_followed();
+                self.record_redis_replicas();
             }
         }
         applied

@@ -71,7 +71,7 @@ impl Cluster {
         of_group: fn(&QuorumLoss) -> bool,
     ) -> GroupHealth {
         let Some(group) = group else { return GroupHealth::default() };
-        let standing = group.watch().borrow().clone();
+        let raft_state = group.watch().borrow().clone();
         let leader = group.live_leader();
         let has_quorum = match leader.and_then(|leader| self.node_id(leader)) {
             _ if group.is_leader() => group.has_quorum(),
@@ -79,13 +79,13 @@ impl Cluster {
             None => false,
         };
         GroupHealth {
-            term: standing.term,
+            term: raft_state.term,
             leader: leader.map(|leader| self.member_name(leader)),
             has_quorum,
-            voters: standing.voters.iter().map(|voter| self.member_name(*voter)).collect(),
-            is_reconfiguring: standing.is_changing || standing.voters != *wanted_voters,
+            voters: raft_state.voters.iter().map(|voter| self.member_name(*voter)).collect(),
+            is_reconfiguring: raft_state.is_joint || raft_state.voters != *wanted_voters,
             lag_entries: group.lag_entries(),
-            fault: standing.fault,
+            fault: raft_state.fault,
             probe: None,
         }
     }

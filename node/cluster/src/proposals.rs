@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use quoris_consensus::{GroupId, Proposal, ProposeError, RaftId, Stamp};
-use quoris_topology::{Change, Outcome};
+use quoris_topology::{Change, ChangeOutcome};
 use tokio::time::{sleep, timeout};
 
 use super::Cluster;
@@ -17,21 +17,21 @@ impl Cluster {
     /// # Errors
     /// Fails if the change is malformed or rejected, if this node is not the leader, or if the
     /// outcome is unknown.
-    pub(super) async fn propose_here(&self, payload: Bytes) -> Result<Bytes, ProposeError> {
+    pub(super) async fn propose_local(&self, payload: Bytes) -> Result<Bytes, ProposeError> {
         if let Err(error) = Change::decode(&payload) {
             return Err(ProposeError::Refused(error.to_string().into()));
         }
         let Some(group) = self.topology_group() else {
             return Err(ProposeError::NotAppended { leader: None });
         };
-        let (tag, verdict) = self.waiting.enlist();
+        let (tag, result) = self.pending_proposals.register();
         let now_ms = self.clock.unix_ms();
         let stamp = Stamp { now_ms, seed: 0, engine_version: ENGINE_VERSION };
         group.propose(Proposal { tag, stamp, payload });
-        match verdict.await {
-            Ok(Ok(Outcome::Applied { .. } | Outcome::Unchanged)) => Ok(Bytes::new()),
-            Ok(Ok(Outcome::Refused(refusal))) => {
-                Err(ProposeError::Refused(refusal.to_string().into()))
+        match result.await {
+            Ok(Ok(ChangeOutcome::Applied { .. } | ChangeOutcome::Unchanged)) => Ok(Bytes::new()),
+            Ok(Ok(ChangeOutcome::Rejected(rejection))) => {
+                Err(ProposeError::Refused(rejection.to_string().into()))
             }
             Ok(Err(quoris_consensus::Outcome::NotAppended { leader })) => {
                 Err(ProposeError::NotAppended { leader })
@@ -53,7 +53,7 @@ impl Cluster {
         };
         let limit = self.timing().quorum_timeout();
         let answer = if leader == self.raft_id() {
-            timeout(limit, self.propose_here(payload)).await
+            timeout(limit, self.propose_local(payload)).await
         } else {
             timeout(limit, self.forward(leader, payload)).await
         };
@@ -67,7 +67,7 @@ impl Cluster {
 
     /// Retries a proposal until it is applied or rejected, or `is_wanted` returns false. The change
     /// must be idempotent.
-    pub(super) async fn insist(&self, change: &Change, is_wanted: impl Fn() -> bool) {
+    pub(super) async fn propose_with_retry(&self, change: &Change, is_wanted: impl Fn() -> bool) {
         let mut backoff = self.background_backoff();
         while is_wanted() {
             match self.propose(change).await {

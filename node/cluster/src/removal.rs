@@ -16,11 +16,11 @@ use quoris_consensus::{GroupHandle, RaftId};
 use quoris_topology::{NodeId, ShardId};
 use serde::{Deserialize, Serialize};
 
-use super::{Cluster, FormationError, Turn, formation};
+use super::{Cluster, FormationError, RoutingChange, formation};
 
 /// Tells a removed node about its removal, in the reply to its ping.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Notice {
+pub(super) struct RemovalNotice {
     /// One of the sender's Raft groups may still have the removed node as a member.
     is_counted: bool,
     /// The removed node's whole shard has left the cluster, so its vote is no longer needed there.
@@ -31,28 +31,28 @@ pub(super) struct Notice {
 /// This node's knowledge of its own removal.
 #[derive(Debug, Default)]
 pub(super) struct Removal {
-    is_known: Cell<bool>,
+    is_removed: Cell<bool>,
     /// The latest notice from each responsive peer.
-    notices: RefCell<BTreeMap<NodeId, Notice>>,
+    notices: RefCell<BTreeMap<NodeId, RemovalNotice>>,
 }
 
 impl Removal {
     /// Restores the state from the persisted flag.
-    pub(super) fn known(is_known: bool) -> Self {
-        Self { is_known: Cell::new(is_known), notices: RefCell::default() }
+    pub(super) fn new(is_known: bool) -> Self {
+        Self { is_removed: Cell::new(is_known), notices: RefCell::default() }
     }
 }
 
 impl Cluster {
     /// Whether this node knows that it was removed. A removed node serves no data.
     pub fn is_removed(&self) -> bool {
-        self.removal.is_known.get()
+        self.removal.is_removed.get()
     }
 
     /// Whether this node may discard its Raft state: it was removed, and no responsive peer still
     /// counts it as a member. If its shard still exists and has other voters, one of them must
     /// confirm that, because other nodes do not know the shard's configuration.
-    pub fn is_released(&self) -> bool {
+    pub fn can_reset(&self) -> bool {
         let notices = self.removal.notices.borrow();
         let is_peer = |node: &NodeId| {
             self.shard_group().is_some_and(|group| group.has_member(node.raft_id()))
@@ -71,31 +71,31 @@ impl Cluster {
     /// # Errors
     /// Returns an error if the formation file cannot be written. The reset may or may not happen
     /// then.
-    pub fn leave(&self) -> Result<(), FormationError> {
+    pub fn schedule_reset(&self) -> Result<(), FormationError> {
         formation::leave(&*self.disk, &self.dir, self.formation.plan())
     }
 
     /// Builds the notice for a removed node that has sent a ping.
-    pub(super) fn notice_for(&self, node: RaftId, shard: Option<ShardId>) -> Notice {
+    pub(super) fn removal_notice_for(&self, node: RaftId, shard: Option<ShardId>) -> RemovalNotice {
         let is_disbanded = shard.is_some_and(|shard| self.topology().shard(shard).is_none());
-        Notice { is_counted: self.may_count_on(node), is_disbanded }
+        RemovalNotice { is_counted: self.may_have_member(node), is_disbanded }
     }
 
     /// Whether one of this node's two Raft groups may still have `node` as a member.
-    pub fn may_count_on(&self, node: RaftId) -> bool {
+    pub fn may_have_member(&self, node: RaftId) -> bool {
         let mut groups = self.shard_group().into_iter().chain(self.topology_group());
         // A node that is new in a group cannot tell yet.
         groups.any(|group: GroupHandle| group.has_member(node) || !group.has_members())
     }
 
     /// Records the removal notice, or its absence, in a peer's reply.
-    pub(super) fn take_notice(&self, from: NodeId, notice: Option<Notice>) {
+    pub(super) fn on_removal_notice(&self, from: NodeId, notice: Option<RemovalNotice>) {
         let Some(notice) = notice else {
             // The peer does not know of the removal, possibly because it was removed too.
             return self.forget_notice(from);
         };
         self.removal.notices.borrow_mut().insert(from, notice);
-        self.learn_of_removal();
+        self.on_removed();
     }
 
     /// Discards a peer's notice, for example because it stopped responding.
@@ -103,25 +103,25 @@ impl Cluster {
         self.removal.notices.borrow_mut().remove(&of);
     }
 
-    pub(super) fn learn_of_removal(&self) {
-        if self.removal.is_known.replace(true) {
+    pub(super) fn on_removed(&self) {
+        if self.removal.is_removed.replace(true) {
             return;
         }
         let (me, cluster) = (self.formation.me(), self.cluster_id());
         tracing::warn!(node = %me, %cluster, "this node was removed from its cluster and no longer serves data; run CLUSTER RESET to reuse it");
-        if let Err(error) = formation::remember_removal(&*self.meta) {
+        if let Err(error) = formation::store_removal(&*self.meta) {
             tracing::error!(%error, "failed to store the node's removal");
         }
-        self.retire();
+        self.stop_campaigning();
         // Wakes the membership tasks, which let this node campaign again if its groups have no leader.
         self.changes.send_replace(());
-        self.turn(Turn::Topology);
+        self.notify_routing_change(RoutingChange::Topology);
     }
 
     /// Stops this node from campaigning in either group, unless no other member can lead.
-    pub(super) fn retire(&self) {
+    pub(super) fn stop_campaigning(&self) {
         for group in self.shard_group().into_iter().chain(self.topology_group()) {
-            group.stand_back(true);
+            group.set_campaign_disabled(true);
         }
     }
 }

@@ -25,7 +25,7 @@ pub enum Route {
 impl Cluster {
     /// Caches whether the cluster is down because `cluster-require-full-coverage` is set and a slot
     /// has no owner. Counting slots is too slow to do per request.
-    pub(super) fn judge_coverage(&self) {
+    pub(super) fn update_coverage(&self) {
         let is_complete = self.topology.borrow().assigned_slot_count() == SLOT_COUNT;
         self.is_down.set(self.options().require_full_coverage && !is_complete);
     }
@@ -40,21 +40,21 @@ impl Cluster {
         let topology = self.topology.borrow();
         let home = topology.node(self.formation.me()).map(|node| node.shard);
         let owner = topology.shard_of(slot).map(|shard| shard.id);
-        owner.is_some() && owner == home && !self.is_down.get() && self.refusal().is_none()
+        owner.is_some() && owner == home && !self.is_down.get() && self.membership_error().is_none()
     }
 
     /// Routes a command for `slot`. `is_leader` is true if this node leads its own shard.
     /// `readonly` is true if the connection is in `READONLY` mode and the command is read-only.
     /// `tls` selects the port in redirects.
-    pub fn route(&self, slot: Slot, leads: bool, readonly: bool, tls: bool) -> Route {
-        if let Some(refusal) = self.refusal() {
+    pub fn route(&self, slot: Slot, is_leader: bool, readonly: bool, tls: bool) -> Route {
+        if let Some(refusal) = self.membership_error() {
             return Route::Down(refusal.to_owned());
         }
         let topology = self.topology.borrow();
         let hints = self.hints.borrow();
         let me = self.formation.me();
         let routing = Routing::new(&topology, &hints, me, self.options().preferred, tls);
-        match routing.down_if(self.is_down.get()).decide(slot, leads, readonly) {
+        match routing.down_if(self.is_down.get()).route(slot, is_leader, readonly) {
             quoris_topology::Route::Local => Route::Local,
             quoris_topology::Route::Moved(to) => {
                 Route::Moved { host: to.host.to_owned(), port: to.port }

@@ -12,28 +12,28 @@ use super::pings::ping;
 
 impl Cluster {
     /// Pings peers until every live one has at least this ACL version, or until `deadline`.
-    pub async fn spread_users(self: &Rc<Self>, version: u64, deadline: Instant) {
+    pub async fn wait_for_user_version(self: &Rc<Self>, version: u64, deadline: Instant) {
         let mut backoff = self.retry_backoff();
         loop {
-            let missing = self.without_users(version);
+            let missing = self.peers_below_user_version(version);
             if missing.is_empty() || Instant::now() >= deadline {
                 return;
             }
             let now = self.now();
-            let is_free = |node: &NodeId| self.health.borrow_mut().ping(*node, now);
+            let is_free = |node: &NodeId| self.health.borrow_mut().begin_ping(*node, now);
             let asked = missing.into_iter().filter(is_free).map(|node| ping(Rc::clone(self), node));
             join_all(asked).await;
-            if !self.without_users(version).is_empty() {
+            if !self.peers_below_user_version(version).is_empty() {
                 sleep(backoff.next_delay()).await;
             }
         }
     }
 
     /// Returns the live peers that have not reported this ACL version yet.
-    fn without_users(&self, version: u64) -> Vec<NodeId> {
-        let (heard, health) = (self.heard_users.borrow(), self.health.borrow());
+    fn peers_below_user_version(&self, version: u64) -> Vec<NodeId> {
+        let (heard, health) = (self.peer_user_versions.borrow(), self.health.borrow());
         let (now, timeout) = (Instant::now(), self.timing().failure_timeout());
-        let mut others = self.others();
+        let mut others = self.peer_ids();
         others.retain(|node| {
             health.health(*node, now, timeout).liveness == Liveness::Alive
                 && heard.get(node).is_none_or(|heard| *heard < version)
@@ -42,7 +42,7 @@ impl Cluster {
     }
 
     /// Records the ACL version from a peer's ping.
-    pub(super) fn hear_users(&self, node: NodeId, version: u64) {
-        self.heard_users.borrow_mut().insert(node, version);
+    pub(super) fn set_peer_user_version(&self, node: NodeId, version: u64) {
+        self.peer_user_versions.borrow_mut().insert(node, version);
     }
 }

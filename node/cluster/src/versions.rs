@@ -18,35 +18,35 @@ use super::Cluster;
 pub(super) const OLDEST: u32 = 1;
 
 /// Metadata key of the peer versions, a JSON list of `[node ID, version]` pairs.
-const HEARD: &[u8] = b"cluster/versions";
+const PEER_VERSIONS_KEY: &[u8] = b"cluster/versions";
 
 /// The engine versions of this node and its peers.
 pub(super) struct Versions {
     /// The newest version that this node supports.
     newest: u32,
-    heard: RefCell<BTreeMap<NodeId, u32>>,
-    agreed: Cell<u32>,
+    by_peer: RefCell<BTreeMap<NodeId, u32>>,
+    negotiated: Cell<u32>,
 }
 
 impl Versions {
     /// Creates the state for a node that supports all versions up to `newest`.
     pub(super) fn new(newest: u32) -> Self {
-        Self { newest, heard: RefCell::default(), agreed: Cell::new(OLDEST) }
+        Self { newest, by_peer: RefCell::default(), negotiated: Cell::new(OLDEST) }
     }
 
     /// Like [`Versions::new`], with the peer versions stored before the last restart.
     pub(super) fn load(newest: u32, meta: &dyn Meta) -> Result<Self, MetaError> {
         let stored: Option<Vec<(NodeId, u32)>> =
-            meta.get(HEARD)?.and_then(|bytes| serde_json::from_slice(&bytes).ok());
+            meta.get(PEER_VERSIONS_KEY)?.and_then(|bytes| serde_json::from_slice(&bytes).ok());
         let versions = Self::new(newest);
-        versions.heard.borrow_mut().extend(stored.unwrap_or_default());
+        versions.by_peer.borrow_mut().extend(stored.unwrap_or_default());
         Ok(versions)
     }
 
     /// Not synced: a lost update is repaired by the next ping.
     fn store(&self, meta: &dyn Meta) -> Result<(), MetaError> {
-        let heard: Vec<_> = self.heard.borrow().clone().into_iter().collect();
-        meta.put(HEARD, &serde_json::to_vec(&heard).expect("pairs serialize as JSON"))
+        let heard: Vec<_> = self.by_peer.borrow().clone().into_iter().collect();
+        meta.put(PEER_VERSIONS_KEY, &serde_json::to_vec(&heard).expect("pairs serialize as JSON"))
     }
 
     pub(super) fn newest(&self) -> u32 {
@@ -54,24 +54,24 @@ impl Versions {
     }
 
     /// Records a peer's version. Returns whether it changed.
-    pub(super) fn hear(&self, node: NodeId, version: u32) -> bool {
-        self.heard.borrow_mut().insert(node, version) != Some(version)
+    pub(super) fn set_peer(&self, node: NodeId, version: u32) -> bool {
+        self.by_peer.borrow_mut().insert(node, version) != Some(version)
     }
 
     /// Recomputes the minimum version over the members of this node's shard.
-    pub(super) fn judge(&self, me: NodeId, topology: &Topology) {
-        let heard = self.heard.borrow();
+    pub(super) fn negotiate(&self, me: NodeId, topology: &Topology) {
+        let heard = self.by_peer.borrow();
         let shard = topology.node(me).map(|node| node.shard);
         let members = topology.nodes().filter(|node| Some(node.shard) == shard && node.id != me);
         let known = members.map(|node| heard.get(&node.id).copied().unwrap_or(OLDEST));
-        self.agreed.set(known.min().unwrap_or(self.newest).min(self.newest));
+        self.negotiated.set(known.min().unwrap_or(self.newest).min(self.newest));
     }
 }
 
 impl Cluster {
     /// Returns the newest engine version that all members of the shard support.
     pub fn engine_version(&self) -> u32 {
-        self.versions.agreed.get()
+        self.versions.negotiated.get()
     }
 
     /// Returns the newest engine version that this node supports.
@@ -83,14 +83,14 @@ impl Cluster {
     pub(super) fn shard_versions(&self) -> Vec<(NodeId, u32)> {
         let (topology, shard) = (self.topology(), self.formation.shard().id);
         let is_member = |id: NodeId| topology.node(id).is_some_and(|node| node.shard == shard);
-        let heard = self.versions.heard.borrow();
+        let heard = self.versions.by_peer.borrow();
         heard.iter().map(|(id, version)| (*id, *version)).filter(|(id, _)| is_member(*id)).collect()
     }
 
     /// Adopts relayed versions, but only for members whose version is still unknown.
     pub(super) fn learn_relayed_versions(&self, versions: Vec<(NodeId, u32)>) {
         for (node, version) in versions {
-            if node != self.formation.me() && !self.versions.heard.borrow().contains_key(&node) {
+            if node != self.formation.me() && !self.versions.by_peer.borrow().contains_key(&node) {
                 self.learn_version(node, version);
             }
         }
@@ -98,8 +98,8 @@ impl Cluster {
 
     /// Records and persists a peer's engine version.
     pub(super) fn learn_version(&self, node: NodeId, version: u32) {
-        if self.versions.hear(node, version) {
-            self.versions.judge(self.formation.me(), &self.topology());
+        if self.versions.set_peer(node, version) {
+            self.versions.negotiate(self.formation.me(), &self.topology());
             if let Err(error) = self.versions.store(&*self.meta) {
                 tracing::warn!(%error, "failed to store the engine versions of peers");
             }
@@ -115,19 +115,19 @@ mod tests {
     const NEWEST: u32 = 2;
 
     #[test]
-    fn a_shard_uses_what_all_its_members_know() {
-        let topology = Topology::of_plan(&fixture::plan(3));
+    fn shard_uses_lowest_member_version() {
+        let topology = Topology::from_plan(&fixture::plan(3));
         let (versions, me) = (Versions::new(NEWEST), fixture::node(1));
         let agreed = || {
-            versions.judge(me, &topology);
-            versions.agreed.get()
+            versions.negotiate(me, &topology);
+            versions.negotiated.get()
         };
         assert_eq!(agreed(), OLDEST);
         for node in [2, 3] {
-            assert!(versions.hear(fixture::node(node), NEWEST + 1));
+            assert!(versions.set_peer(fixture::node(node), NEWEST + 1));
         }
         assert_eq!(agreed(), NEWEST, "capped at this node's own version");
-        assert!(versions.hear(fixture::node(3), OLDEST));
+        assert!(versions.set_peer(fixture::node(3), OLDEST));
         assert_eq!(agreed(), OLDEST);
     }
 }

@@ -34,7 +34,7 @@ pub struct BufferLimit {
 pub struct BufferLimits([BufferLimit; 3]);
 
 impl BufferLimits {
-    pub fn of(&self, class: ClientClass) -> BufferLimit {
+    pub fn for_class(&self, class: ClientClass) -> BufferLimit {
         self.0[class as usize]
     }
 

@@ -59,7 +59,7 @@ pub(super) fn address(text: &str) -> Result<(), String> {
 }
 
 /// Validates `otlp-endpoint`: an `http://` URL with a host and an optional port.
-pub(super) fn collector(text: &str) -> Result<(), String> {
+pub(super) fn otlp_endpoint(text: &str) -> Result<(), String> {
     let host = text.strip_prefix("http://").map(|rest| rest.split('/').next().unwrap_or_default());
     let is_given = host.is_some_and(|host| {
         let port = host.rsplit_once(':').map(|(_, port)| port).filter(|port| !port.ends_with(']'));

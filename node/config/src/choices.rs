@@ -66,8 +66,8 @@ choices! {
 choices! {
     /// Which clients may use a dangerous feature, as in `enable-debug-command`.
     Permission {
-        Nobody = "no",
-        Everybody = "yes",
+        Denied = "no",
+        Allowed = "yes",
         /// Allowed only for local connections.
         Local = "local",
     }
@@ -75,11 +75,11 @@ choices! {
 
 choices! {
     /// `tls-auth-clients`: whether clients must present a certificate.
-    CertificateDemand {
+    TlsClientAuth {
         /// No certificate is requested.
         None = "no",
         /// A valid certificate is required.
-        Needed = "yes",
+        Required = "yes",
         /// A certificate is optional, but an invalid one is rejected.
         Optional = "optional",
     }
@@ -103,8 +103,8 @@ impl Permission {
     /// Returns whether a client is allowed. `is_local` is true for a local connection.
     pub fn allows(self, is_local: bool) -> bool {
         match self {
-            Permission::Nobody => false,
-            Permission::Everybody => true,
+            Permission::Denied => false,
+            Permission::Allowed => true,
             Permission::Local => is_local,
         }
     }

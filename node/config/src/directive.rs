@@ -10,13 +10,13 @@ pub struct Directive {
     pub alias: Option<&'static str>,
     /// Value type and default.
     pub kind: Kind,
-    pub when: When,
+    pub mutability: Mutability,
     /// Whether Quoris applies, ignores or rejects the directive.
     pub effect: Effect,
     /// Whether the value is a secret that must not be logged.
     pub sensitive: bool,
     /// Whether the value is specific to one node, such as its address, zone or data directory.
-    pub is_nodes_own: bool,
+    pub is_node_local: bool,
     /// Description for `--help` and the reference page. Ends with a period.
     pub summary: &'static str,
 }
@@ -88,18 +88,18 @@ pub enum Kind {
 
 impl Kind {
     /// Returns whether the value may consist of several arguments.
-    pub fn takes_many(&self) -> bool {
+    pub fn is_multi_arg(&self) -> bool {
         matches!(self, Kind::Words { .. } | Kind::Choices { .. } | Kind::BufferLimits)
     }
 }
 
 /// When a directive can be changed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum When {
+pub enum Mutability {
     /// At startup or with `CONFIG SET`.
-    Running,
+    Runtime,
     /// Only at startup.
-    Starting,
+    Immutable,
     /// At startup, or with `CONFIG SET` if `enable-protected-configs` allows it.
     Protected,
 }
@@ -113,7 +113,7 @@ pub enum Effect {
     /// when a non-default value is set.
     Ignored(&'static str),
     /// A non-default value is rejected with this reason, because ignoring it would be unsafe.
-    Refused(&'static str),
+    Rejected(&'static str),
 }
 
 impl Directive {
@@ -122,10 +122,10 @@ impl Directive {
             name,
             alias: None,
             kind,
-            when: When::Running,
+            mutability: Mutability::Runtime,
             effect: Effect::Applies,
             sensitive: false,
-            is_nodes_own: false,
+            is_node_local: false,
             summary,
         }
     }
@@ -135,13 +135,13 @@ impl Directive {
         self
     }
 
-    pub(super) const fn at_start(mut self) -> Directive {
-        self.when = When::Starting;
+    pub(super) const fn immutable(mut self) -> Directive {
+        self.mutability = Mutability::Immutable;
         self
     }
 
     pub(super) const fn protected(mut self) -> Directive {
-        self.when = When::Protected;
+        self.mutability = Mutability::Protected;
         self
     }
 
@@ -150,18 +150,18 @@ impl Directive {
         self
     }
 
-    pub(super) const fn nodes_own(mut self) -> Directive {
-        self.is_nodes_own = true;
+    pub(super) const fn node_local(mut self) -> Directive {
+        self.is_node_local = true;
         self
     }
 
-    pub(super) const fn ignored(mut self, why: &'static str) -> Directive {
-        self.effect = Effect::Ignored(why);
+    pub(super) const fn ignored(mut self, reason: &'static str) -> Directive {
+        self.effect = Effect::Ignored(reason);
         self
     }
 
-    pub(super) const fn refused(mut self, why: &'static str) -> Directive {
-        self.effect = Effect::Refused(why);
+    pub(super) const fn rejected(mut self, reason: &'static str) -> Directive {
+        self.effect = Effect::Rejected(reason);
         self
     }
 
@@ -182,16 +182,16 @@ impl Directive {
             "cluster-require-join",
             "protected-mode",
         ];
-        self.when == When::Running
+        self.mutability == Mutability::Runtime
             && self.effect == Effect::Applies
             && !self.sensitive
-            && !self.is_nodes_own
+            && !self.is_node_local
             && !matches!(self.kind, Kind::Text { .. } | Kind::Words { .. })
             && !DEPLOYMENT.iter().any(|prefix| self.name.starts_with(prefix))
     }
 
     /// Returns whether `name` matches the directive's name or alias, ignoring case.
-    pub fn is_called(&self, name: &str) -> bool {
+    pub fn has_name(&self, name: &str) -> bool {
         self.names().any(|known| known.eq_ignore_ascii_case(name))
     }
 

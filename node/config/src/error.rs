@@ -7,23 +7,23 @@ use std::path::PathBuf;
 /// An invalid startup configuration. Displays as one line that includes the location.
 #[derive(Debug)]
 pub struct ConfigError {
-    pub(super) place: Place,
-    pub(super) problem: String,
+    pub(super) origin: Origin,
+    pub(super) message: String,
 }
 
 impl ConfigError {
     /// Returns the error for a command-line argument that does not belong to a flag.
-    pub(crate) fn stray(argument: &str) -> Self {
-        let problem =
+    pub(crate) fn unexpected_argument(argument: &str) -> Self {
+        let error =
             format!("unexpected argument '{argument}': expected a configuration file followed by \
              --directive flags, see --help");
-        ConfigError { place: Place::Flags, problem }
+        ConfigError { origin: Origin::Flags, message: error }
     }
 }
 
 /// Where a directive was set.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Place {
+pub(super) enum Origin {
     /// A file and a one-based line number. Line 0 refers to the file as a whole.
     File(PathBuf, usize),
     /// The command line.
@@ -32,20 +32,20 @@ pub(super) enum Place {
     Environment(String),
 }
 
-impl fmt::Display for Place {
+impl fmt::Display for Origin {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Place::File(path, 0) => write!(f, "{}", path.display()),
-            Place::File(path, line) => write!(f, "{}:{line}", path.display()),
-            Place::Environment(variable) => f.write_str(variable),
-            Place::Flags => f.write_str("command line"),
+            Origin::File(path, 0) => write!(f, "{}", path.display()),
+            Origin::File(path, line) => write!(f, "{}:{line}", path.display()),
+            Origin::Environment(variable) => f.write_str(variable),
+            Origin::Flags => f.write_str("command line"),
         }
     }
 }
 
 impl fmt::Display for ConfigError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}: {}", self.place, self.problem)
+        write!(f, "{}: {}", self.origin, self.message)
     }
 }
 

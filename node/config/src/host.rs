@@ -13,13 +13,13 @@
 use std::ops::RangeInclusive;
 use std::path::PathBuf;
 
-use super::access::number;
-use super::error::{ConfigError, Place};
+use super::getters::number;
+use super::error::{ConfigError, Origin};
 use super::table::index_of;
 use super::{Config, Value};
 
 /// Port directives that are incremented for each further node, unless they are 0.
-const IN_A_ROW: [usize; 6] = [
+const SEQUENTIAL_PORTS: [usize; 6] = [
     index_of("port"),
     index_of("cluster-port"),
     index_of("cluster-announce-port"),
@@ -27,7 +27,7 @@ const IN_A_ROW: [usize; 6] = [
     index_of("tls-port"),
     index_of("cluster-announce-tls-port"),
 ];
-const PORTS: [usize; 2] = [index_of("port"), index_of("tls-port")];
+const CLIENT_PORTS: [usize; 2] = [index_of("port"), index_of("tls-port")];
 const DIR: usize = index_of("dir");
 
 impl Config {
@@ -36,22 +36,22 @@ impl Config {
     /// # Errors
     /// Fails if there are several nodes and the client port is 0, or their port ranges overlap or
     /// exceed 65535.
-    pub fn of_nodes(self) -> Result<Vec<Config>, ConfigError> {
+    pub fn into_node_configs(self) -> Result<Vec<Config>, ConfigError> {
         let count = self.nodes();
         if count > 1 {
-            self.check_ports(count).map_err(|problem| {
-                let place = self.file.clone().map_or(Place::Flags, |file| Place::File(file, 0));
-                ConfigError { place, problem: format!("nodes: {problem}") }
+            self.check_ports(count).map_err(|error| {
+                let place = self.file.clone().map_or(Origin::Flags, |file| Origin::File(file, 0));
+                ConfigError { origin: place, message: format!("nodes: {error}") }
             })?;
         }
-        let others = (1..count).map(|place| self.of_node(place));
+        let others = (1..count).map(|place| self.node_config(place));
         let others: Vec<_> = others.collect();
         Ok(std::iter::once(self).chain(others).collect())
     }
 
     /// Returns the client ports of all nodes in this process, or `None` if it runs a single node.
     pub fn host_ports(&self) -> Option<RangeInclusive<u16>> {
-        let first = self.main_port().wrapping_sub(self.place);
+        let first = self.main_port().wrapping_sub(self.node_index);
         (self.nodes() > 1).then(|| first..=first + (self.nodes() - 1))
     }
 
@@ -59,16 +59,16 @@ impl Config {
         if self.main_port() == 0 {
             return Err("running several nodes requires a non-zero port".into());
         }
-        let given = IN_A_ROW.map(|index| number(&self.values[index]) as u16);
+        let given = SEQUENTIAL_PORTS.map(|index| number(&self.values[index]) as u16);
         let mut given = given.into_iter().chain([self.bus_port()]);
         if let Some(first) = given.find(|first| first.checked_add(count - 1).is_none()) {
             return Err(format!("{count} consecutive ports starting at {first} exceed 65535"));
         }
-        let taken = [("port", self.port()), ("tls-port", self.tls_port())];
-        let taken = taken.into_iter().chain([("cluster-port", self.bus_port())]);
-        let taken: Vec<_> = taken.filter(|(_, first)| *first != 0).collect();
-        for (at, (name, first)) in taken.iter().enumerate() {
-            let mut others = taken[..at].iter();
+        let ranges = [("port", self.port()), ("tls-port", self.tls_port())];
+        let ranges = ranges.into_iter().chain([("cluster-port", self.bus_port())]);
+        let ranges: Vec<_> = ranges.filter(|(_, first)| *first != 0).collect();
+        for (at, (name, first)) in ranges.iter().enumerate() {
+            let mut others = ranges[..at].iter();
             if let Some((other, _)) = others.find(|(_, other)| other.abs_diff(*first) < count) {
                 return Err(format!("the ranges of {count} ports starting at {other} and {name} overlap"));
             }
@@ -77,31 +77,31 @@ impl Config {
     }
 
     /// Returns the configuration of the node at the given zero-based position in the process.
-    fn of_node(&self, place: u16) -> Config {
+    fn node_config(&self, node_index: u16) -> Config {
         let mut config = self.clone();
-        config.place = place;
-        for index in IN_A_ROW {
+        config.node_index = node_index;
+        for index in SEQUENTIAL_PORTS {
             if let Value::Number(port @ 1..) = &mut config.values[index] {
-                *port += i64::from(place);
+                *port += i64::from(node_index);
             }
         }
-        let dir: PathBuf = self.dir().join(format!("node-{}", place + 1));
+        let dir: PathBuf = self.dir().join(format!("node-{}", node_index + 1));
         config.set_directory(&dir);
-        let differs = IN_A_ROW.into_iter().chain([DIR]);
-        config.in_file = differs.map(|index| (index, self.values[index].clone())).collect();
+        let differs = SEQUENTIAL_PORTS.into_iter().chain([DIR]);
+        config.file_values = differs.map(|index| (index, self.values[index].clone())).collect();
         config
     }
 
     /// Returns the value that `CONFIG REWRITE` writes to the shared file, without per-node
     /// adjustments.
     pub(super) fn value_in_file(&self, index: usize) -> &Value {
-        let other = self.in_file.iter().find(|(differing, _)| *differing == index);
+        let other = self.file_values.iter().find(|(differing, _)| *differing == index);
         other.map_or(&self.values[index], |(_, value)| value)
     }
 
     /// Returns whether the directive is a client port in a multi-node process, where one node
     /// cannot change it alone.
-    pub(super) fn has_its_place(&self, index: usize) -> bool {
-        PORTS.contains(&index) && self.nodes() > 1
+    pub(super) fn is_sequential_port(&self, index: usize) -> bool {
+        CLIENT_PORTS.contains(&index) && self.nodes() > 1
     }
 }

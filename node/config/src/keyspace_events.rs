@@ -74,7 +74,7 @@ impl KeyspaceEvents {
     }
 
     /// Returns whether `K` or `E` is set. Without either, nothing is published.
-    pub fn is_on(self) -> bool {
+    pub fn is_enabled(self) -> bool {
         self.contains_any(Self(Self::KEYSPACE.0 | Self::KEYEVENT.0))
     }
 

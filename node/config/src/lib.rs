@@ -27,7 +27,7 @@
 //! assert_eq!(config.maxmemory(), 1 << 30);
 //! ```
 
-mod access;
+mod getters;
 mod buffer_limits;
 mod checks;
 mod choices;
@@ -50,17 +50,17 @@ use std::path::{Path, PathBuf};
 
 pub use buffer_limits::{BufferLimit, BufferLimits, ClientClass};
 pub use choices::{
-    AppendFsync, BusEncryption, CertificateDemand, EndpointType, LogFormat, LogLevel,
+    AppendFsync, BusEncryption, TlsClientAuth, EndpointType, LogFormat, LogLevel,
     MaxMemoryPolicy, Permission,
 };
-pub use directive::{Directive, Effect, Kind, When};
+pub use directive::{Directive, Effect, Kind, Mutability};
 pub use error::{ConfigError, RewriteError, SetError};
 pub use keyspace_events::KeyspaceEvents;
-pub use load::{Flag, flags, flags_of_environment};
-pub use set::{Change, Changed};
+pub use load::{Flag, flags, flags_from_env};
+pub use set::{Change, ChangedDirective};
 pub use suggest::nearest;
 use table::DIRECTIVES;
-pub use users::{Holder, ToldUser};
+pub use users::{PrincipalKind, ConfiguredUser};
 pub use value::Value;
 
 /// Hard limit on the size of a request or transaction, regardless of configuration. A request must
@@ -73,34 +73,34 @@ pub struct Config {
     /// One value per directive, in the order of [`DIRECTIVES`].
     values: Vec<Value>,
     /// Per directive: whether a file, flag or environment variable set it.
-    given: Vec<bool>,
+    explicit: Vec<bool>,
     /// Per directive: whether an included file set it. `CONFIG REWRITE` must override such a
     /// directive in the main file.
     included: Vec<bool>,
     /// The configuration file that was loaded, and that `CONFIG REWRITE` updates.
     file: Option<PathBuf>,
     notices: Vec<String>,
-    users: Vec<ToldUser>,
+    users: Vec<ConfiguredUser>,
     renamed_commands: Vec<[String; 2]>,
     /// Zero-based position of this node within its process.
-    place: u16,
+    node_index: u16,
     /// For directives whose value is derived per node, the directive's index and the value in the
     /// shared file. See [`host`].
-    in_file: Vec<(usize, Value)>,
+    file_values: Vec<(usize, Value)>,
 }
 
 impl Default for Config {
     fn default() -> Self {
         Config {
             values: DIRECTIVES.iter().map(Directive::default_value).collect(),
-            given: vec![false; DIRECTIVES.len()],
+            explicit: vec![false; DIRECTIVES.len()],
             included: vec![false; DIRECTIVES.len()],
             file: None,
             notices: Vec::new(),
             users: Vec::new(),
             renamed_commands: Vec::new(),
-            place: 0,
-            in_file: Vec::new(),
+            node_index: 0,
+            file_values: Vec::new(),
         }
     }
 }
@@ -117,8 +117,8 @@ impl Config {
     }
 
     /// Returns the formatted value of a directive if it was set explicitly at startup.
-    pub fn given(&self, name: &str) -> Option<String> {
-        table::find(name).filter(|index| self.given[*index]).and_then(|_| self.print(name))
+    pub fn explicit_value(&self, name: &str) -> Option<String> {
+        table::find(name).filter(|index| self.explicit[*index]).and_then(|_| self.print(name))
     }
 
     /// Overrides the local value of a directive with the shard's replicated value. Returns `true`
@@ -126,13 +126,13 @@ impl Config {
     ///
     /// # Panics
     /// Panics if the directive does not exist or the value is invalid for it.
-    pub fn follow(&mut self, name: &str, value: &str) -> bool {
+    pub fn apply_replicated(&mut self, name: &str, value: &str) -> bool {
         let index = table::find(name).expect("a replicated setting is a directive");
         let value = DIRECTIVES[index].parse(&[value], &self.values[index]);
         let value = value.expect("a replicated setting was checked when it was set");
-        let is_news = self.values[index] != value;
+        let has_changed = self.values[index] != value;
         self.values[index] = value;
-        is_news
+        has_changed
     }
 
     /// Formats the value of a directive as `CONFIG GET` does. Returns `None` for an unknown name.

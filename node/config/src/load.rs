@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 use quoris_resp::split_words;
 
 use super::directive::{Effect, Kind};
-use super::error::{ConfigError, Place};
+use super::error::{ConfigError, Origin};
 use super::table::{self, DIRECTIVES};
 use super::{Config, Value, get, secrets, suggest};
 
@@ -31,8 +31,8 @@ const VARIABLE_PREFIX: &str = "QUORIS_CONF_";
 pub struct Flag {
     /// The name, without the dashes.
     pub name: String,
-    pub words: Vec<String>,
-    pub(super) place: Place,
+    pub args: Vec<String>,
+    pub(super) origin: Origin,
 }
 
 impl Config {
@@ -47,11 +47,11 @@ impl Config {
             loader.read_file(file, 0)?;
             loader.config.file = Some(absolute(file)?);
         }
-        loader.begun.fill(false);
+        loader.seen_in_source.fill(false);
         for flag in flags {
-            let words: Vec<&str> = flag.words.iter().map(String::as_str).collect();
-            if !loader.config.add_line(&flag.name, &words, &flag.place)? {
-                loader.directive(&flag.name, &words, &flag.place)?;
+            let words: Vec<&str> = flag.args.iter().map(String::as_str).collect();
+            if !loader.config.add_line(&flag.name, &words, &flag.origin)? {
+                loader.set_directive(&flag.name, &words, &flag.origin)?;
             }
         }
         loader.finish()
@@ -76,14 +76,14 @@ impl Config {
 pub fn flags<'a>(arguments: impl Iterator<Item = &'a str>) -> Result<Vec<Flag>, ConfigError> {
     let mut flags: Vec<Flag> = Vec::new();
     for argument in arguments {
-        let is_named = |flag: &Flag| !flag.words.is_empty();
+        let has_value = |flag: &Flag| !flag.args.is_empty();
         match argument.strip_prefix("--") {
-            Some(name) if !name.is_empty() && flags.last().is_none_or(is_named) => {
-                flags.push(Flag { name: name.into(), words: Vec::new(), place: Place::Flags });
+            Some(name) if !name.is_empty() && flags.last().is_none_or(has_value) => {
+                flags.push(Flag { name: name.into(), args: Vec::new(), origin: Origin::Flags });
             }
             _ => match flags.last_mut() {
-                Some(flag) => flag.words.push(argument.into()),
-                None => return Err(ConfigError::stray(argument)),
+                Some(flag) => flag.args.push(argument.into()),
+                None => return Err(ConfigError::unexpected_argument(argument)),
             },
         }
     }
@@ -98,17 +98,17 @@ pub fn flags<'a>(arguments: impl Iterator<Item = &'a str>) -> Result<Vec<Flag>, 
 ///
 /// # Errors
 /// Fails if a multi-argument value has unbalanced quotes.
-pub fn flags_of_environment(variables: &[(String, String)]) -> Result<Vec<Flag>, ConfigError> {
+pub fn flags_from_env(variables: &[(String, String)]) -> Result<Vec<Flag>, ConfigError> {
     let mut flags = Vec::new();
     for (variable, value) in variables {
         let Some(name) = variable.strip_prefix(VARIABLE_PREFIX) else { continue };
         let name = name.to_ascii_lowercase().replace('_', "-");
-        let place = Place::Environment(variable.clone());
-        let has_many = table::lookup(&name).is_none_or(|directive| directive.kind.takes_many());
+        let origin = Origin::Environment(variable.clone());
+        let is_multi_arg = table::lookup(&name).is_none_or(|directive| directive.kind.is_multi_arg());
         let words =
-            if has_many && !value.is_empty() { words(value) } else { Some(vec![value.clone()]) };
-        let Some(words) = words else { return fail(place, "unbalanced quotes") };
-        flags.push(Flag { name, words, place });
+            if is_multi_arg && !value.is_empty() { split_args(value) } else { Some(vec![value.clone()]) };
+        let Some(words) = words else { return fail(origin, "unbalanced quotes") };
+        flags.push(Flag { name, args: words, origin });
     }
     Ok(flags)
 }
@@ -117,22 +117,22 @@ struct Loader {
     config: Config,
     /// Per directive: whether the current source (files or flags) has set it. Accumulating
     /// directives append only within one source.
-    begun: Vec<bool>,
+    seen_in_source: Vec<bool>,
     /// Where each directive was last set.
-    places: Vec<Option<Place>>,
+    origins: Vec<Option<Origin>>,
 }
 
 impl Loader {
     fn new() -> Self {
         Loader {
             config: Config::default(),
-            begun: vec![false; DIRECTIVES.len()],
-            places: vec![None; DIRECTIVES.len()],
+            seen_in_source: vec![false; DIRECTIVES.len()],
+            origins: vec![None; DIRECTIVES.len()],
         }
     }
 
     fn read_file(&mut self, path: &Path, depth: usize) -> Result<(), ConfigError> {
-        let at = |line| Place::File(path.to_path_buf(), line);
+        let at = |line| Origin::File(path.to_path_buf(), line);
         if depth > INCLUDE_DEPTH_MAX {
             return fail(at(0), "includes are nested too deeply");
         }
@@ -143,25 +143,25 @@ impl Loader {
             if line.is_empty() || line.starts_with('#') {
                 continue;
             }
-            let place = at(index + 1);
-            let Some(words) = words(line) else {
-                return fail(place, "unbalanced quotes");
+            let origin = at(index + 1);
+            let Some(words) = split_args(line) else {
+                return fail(origin, "unbalanced quotes");
             };
             let words: Vec<&str> = words.iter().map(String::as_str).collect();
             let Some((name, words)) = words.split_first() else { continue };
             if name.eq_ignore_ascii_case("include") {
-                self.include(words, &place, depth)?;
-            } else if !self.config.add_line(name, words, &place)? {
-                let index = self.directive(name, words, &place)?;
+                self.include(words, &origin, depth)?;
+            } else if !self.config.add_line(name, words, &origin)? {
+                let index = self.set_directive(name, words, &origin)?;
                 self.config.included[index] = depth > 0;
             }
         }
         Ok(())
     }
 
-    fn include(&mut self, words: &[&str], place: &Place, depth: usize) -> Result<(), ConfigError> {
+    fn include(&mut self, words: &[&str], origin: &Origin, depth: usize) -> Result<(), ConfigError> {
         let [pattern] = words else {
-            return fail(place.clone(), "include: wrong number of arguments");
+            return fail(origin.clone(), "include: wrong number of arguments");
         };
         if !pattern.contains(['*', '?', '[']) {
             return self.read_file(Path::new(pattern), depth + 1);
@@ -173,19 +173,19 @@ impl Loader {
     }
 
     /// Sets one directive and returns its index in the table.
-    fn directive(
+    fn set_directive(
         &mut self,
         name: &str,
         words: &[&str],
-        place: &Place,
+        origin: &Origin,
     ) -> Result<usize, ConfigError> {
         let Some(index) = table::find(name) else {
-            return fail(place.clone(), unknown(name));
+            return fail(origin.clone(), unknown_directive_message(name));
         };
         let directive = &DIRECTIVES[index];
         let current = &self.config.values[index];
         let accumulates = matches!(directive.kind, Kind::Words { accumulates: true, .. });
-        let value = match (current, accumulates && self.begun[index] && words != [""]) {
+        let value = match (current, accumulates && self.seen_in_source[index] && words != [""]) {
             (Value::Words(earlier), true) => {
                 let words: Vec<&str> =
                     earlier.iter().map(String::as_str).chain(words.iter().copied()).collect();
@@ -193,31 +193,31 @@ impl Loader {
             }
             _ => directive.parse(words, current),
         };
-        let value = value.or_else(|problem| {
+        let value = value.or_else(|error| {
             let comment = words.iter().skip(1).any(|word| word.starts_with('#'));
             let hint = if comment { "; comments must be on their own line" } else { "" };
-            fail(place.clone(), format!("{}: {problem}{hint}", directive.name))
+            fail(origin.clone(), format!("{}: {error}{hint}", directive.name))
         })?;
         self.config.values[index] = value;
-        self.begun[index] = true;
-        self.config.given[index] = true;
-        self.places[index] = Some(place.clone());
+        self.seen_in_source[index] = true;
+        self.config.explicit[index] = true;
+        self.origins[index] = Some(origin.clone());
         Ok(index)
     }
 
     /// Sets each secret directive whose `-file` directive is given.
     fn read_secret_files(&mut self) -> Result<(), ConfigError> {
         for (secret, file) in secrets::FROM_FILE {
-            let (Some(place), Some(path)) = (&self.places[file], self.config.secret_file(secret))
+            let (Some(origin), Some(path)) = (&self.origins[file], self.config.secret_file(secret))
             else {
                 continue;
             };
             let (name, file_name) = (DIRECTIVES[secret].name, DIRECTIVES[file].name);
             if self.config.values[secret] != DIRECTIVES[secret].default_value() {
-                return fail(place.clone(), format!("{file_name}: {name} is also set; remove one"));
+                return fail(origin.clone(), format!("{file_name}: {name} is also set; remove one"));
             }
             let password = secrets::read_password(path).or_else(|error| {
-                fail(place.clone(), format!("{file_name} {}: {error}", path.display()))
+                fail(origin.clone(), format!("{file_name} {}: {error}", path.display()))
             })?;
             self.config.values[secret] = Value::Text(password);
         }
@@ -226,13 +226,13 @@ impl Loader {
 
     fn finish(mut self) -> Result<Config, ConfigError> {
         self.read_secret_files()?;
-        for (index, place) in self.places.iter().enumerate() {
+        for (index, origin) in self.origins.iter().enumerate() {
             let directive = &DIRECTIVES[index];
             let is_default = self.config.values[index] == directive.default_value();
-            if let (Some(place), Effect::Ignored(why), false) =
-                (place, directive.effect, is_default)
+            if let (Some(origin), Effect::Ignored(reason), false) =
+                (origin, directive.effect, is_default)
             {
-                let notice = format!("{place}: {} has no effect: {why}", directive.name);
+                let notice = format!("{origin}: {} has no effect: {reason}", directive.name);
                 self.config.notices.push(notice);
             }
         }
@@ -245,14 +245,14 @@ impl Loader {
 
 /// Splits a line into arguments. Returns `None` if a quote is unbalanced or an argument is not
 /// UTF-8.
-pub(super) fn words(line: &str) -> Option<Vec<String>> {
+pub(super) fn split_args(line: &str) -> Option<Vec<String>> {
     let (mut spans, mut bytes) = (Vec::new(), Vec::new());
     split_words(line.as_bytes(), &mut spans, &mut bytes).ok()?;
     spans.iter().map(|span| String::from_utf8(span.of(&bytes).to_vec()).ok()).collect()
 }
 
-fn unknown(name: &str) -> String {
-    let why = match name.to_ascii_lowercase().as_str() {
+fn unknown_directive_message(name: &str) -> String {
+    let reason = match name.to_ascii_lowercase().as_str() {
         "loadmodule" => "Quoris has no module API",
         "sentinel" => "shards elect their leaders with Raft",
         _ => match suggest::nearest(name) {
@@ -260,7 +260,7 @@ fn unknown(name: &str) -> String {
             None => return format!("unknown directive '{name}', see --help for the list of directives"),
         },
     };
-    format!("{name} is not supported: {why}")
+    format!("{name} is not supported: {reason}")
 }
 
 /// Returns the files that match the last component of `pattern`, sorted by name.
@@ -283,9 +283,9 @@ fn matching_files(pattern: &Path) -> Vec<PathBuf> {
 
 fn absolute(path: &Path) -> Result<PathBuf, ConfigError> {
     std::path::absolute(path)
-        .or_else(|error| fail(Place::File(path.into(), 0), format!("cannot resolve absolute path: {error}")))
+        .or_else(|error| fail(Origin::File(path.into(), 0), format!("cannot resolve absolute path: {error}")))
 }
 
-pub(super) fn fail<T>(place: Place, problem: impl Into<String>) -> Result<T, ConfigError> {
-    Err(ConfigError { place, problem: problem.into() })
+pub(super) fn fail<T>(origin: Origin, error: impl Into<String>) -> Result<T, ConfigError> {
+    Err(ConfigError { origin, message: error.into() })
 }

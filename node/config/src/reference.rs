@@ -3,8 +3,8 @@
 
 use std::fmt::Write as _;
 
-use super::directive::{Directive, Effect, Kind, When};
-use super::rewrite::written;
+use super::directive::{Directive, Effect, Kind, Mutability};
+use super::rewrite::format_for_file;
 use super::table::{GROUPS, Group};
 use super::value::print_memory;
 
@@ -71,15 +71,15 @@ pub fn sample() -> String {
         }
         for directive in directives {
             text.push('\n');
-            comment(&mut text, &format!("{} [{}]", directive.summary, form(&directive.kind)));
-            let value = written(directive, &directive.default_value());
+            write_comment(&mut text, &format!("{} [{}]", directive.summary, value_syntax(&directive.kind)));
+            let value = format_for_file(directive, &directive.default_value());
             let _ = writeln!(text, "#{} {value}", directive.name);
         }
     }
     text
 }
 
-fn comment(text: &mut String, words: &str) {
+fn write_comment(text: &mut String, words: &str) {
     let mut width = 0;
     for word in words.replace('`', "").split_whitespace() {
         let len = word.chars().count() + 1;
@@ -98,9 +98,9 @@ fn comment(text: &mut String, words: &str) {
 pub fn cells(directive: &Directive) -> [String; 5] {
     [
         names(directive),
-        form(&directive.kind),
+        value_syntax(&directive.kind),
         default(directive),
-        when(directive.when).into(),
+        mutability_label(directive.mutability).into(),
         summary(directive),
     ]
 }
@@ -119,7 +119,7 @@ pub fn help() -> String {
             let _ = write!(text, "\n{}\n", group.title);
         }
         for directive in directives {
-            let value = form(&directive.kind);
+            let value = value_syntax(&directive.kind);
             let _ = writeln!(text, "  --{} {value}", directive.name);
             let default = default(directive).replace('`', "");
             let summary = directive.summary.replace('`', "");
@@ -138,7 +138,7 @@ fn names(directive: &Directive) -> String {
 }
 
 /// Describes the syntax of a value.
-fn form(kind: &Kind) -> String {
+fn value_syntax(kind: &Kind) -> String {
     match *kind {
         Kind::Bool { .. } => "yes|no".into(),
         Kind::Integer { min, max, .. } | Kind::Clamped { min, max, .. } => range(min, max),
@@ -173,11 +173,11 @@ fn default(directive: &Directive) -> String {
     if printed.is_empty() { "empty".into() } else { format!("`{printed}`") }
 }
 
-fn when(when: When) -> &'static str {
+fn mutability_label(when: Mutability) -> &'static str {
     match when {
-        When::Running => "running",
-        When::Starting => "starting",
-        When::Protected => "running, if `enable-protected-configs` allows it",
+        Mutability::Runtime => "running",
+        Mutability::Immutable => "starting",
+        Mutability::Protected => "running, if `enable-protected-configs` allows it",
     }
 }
 
@@ -185,7 +185,7 @@ fn summary(directive: &Directive) -> String {
     match directive.effect {
         Effect::Applies => directive.summary.into(),
         Effect::Ignored(why) => format!("{} Ignored: {why}.", directive.summary),
-        Effect::Refused(why) => format!("{} Non-default values are rejected: {why}.", directive.summary),
+        Effect::Rejected(why) => format!("{} Non-default values are rejected: {why}.", directive.summary),
     }
 }
 
@@ -195,32 +195,32 @@ mod tests {
 
     /// Compares a generated file with the checked-in copy. To update the copy, run
     /// `UPDATE_GOLDENFILES=1 cargo test -p quoris-config reference`.
-    fn check(name: &str, made: &str) {
+    fn check(name: &str, generated: &str) {
         let path = format!("{}/../../{name}", env!("CARGO_MANIFEST_DIR"));
         if std::env::var_os("UPDATE_GOLDENFILES").is_some() {
-            std::fs::write(&path, made).expect("the file can be written");
+            std::fs::write(&path, generated).expect("the file can be written");
         }
-        let kept = std::fs::read_to_string(&path).expect("the file exists");
-        assert!(kept == made, "{name} is out of date: set UPDATE_GOLDENFILES=1");
+        let checked_in = std::fs::read_to_string(&path).expect("the file exists");
+        assert!(checked_in == generated, "{name} is out of date: set UPDATE_GOLDENFILES=1");
     }
 
     #[test]
-    fn the_page_is_up_to_date() {
+    fn reference_page_is_up_to_date() {
         check("docs/configuration.md", &super::markdown());
     }
 
     #[test]
-    fn the_sample_is_up_to_date_and_says_what_is_in_force_without_it() {
+    fn sample_file_is_up_to_date_and_lists_defaults() {
         let sample = super::sample();
         check("deploy/quoris.conf", &sample);
-        let told = sample.lines().filter_map(|line| line.strip_prefix('#'));
-        let told: Vec<_> =
-            told.filter(|line| !line.is_empty() && !line.starts_with([' ', '#'])).collect();
+        let settings = sample.lines().filter_map(|line| line.strip_prefix('#'));
+        let settings: Vec<_> =
+            settings.filter(|line| !line.is_empty() && !line.starts_with([' ', '#'])).collect();
         let file = tempfile::NamedTempFile::new().expect("a temporary file can be made");
-        std::fs::write(&file, told.join("\n")).expect("the file is writable");
+        std::fs::write(&file, settings.join("\n")).expect("the file is writable");
         let config = Config::load(Some(file.path()), &[]).expect("defaults are valid");
         let plain = Config::from_flags(&[]).expect("an empty flag list is valid");
-        for name in told.iter().filter_map(|line| line.split(' ').next()) {
+        for name in settings.iter().filter_map(|line| line.split(' ').next()) {
             assert_eq!(config.print(name), plain.print(name), "{name}");
         }
     }

@@ -31,7 +31,7 @@ impl Config {
             Err(error) if error.kind() == io::ErrorKind::NotFound => String::new(),
             other => other?,
         };
-        replace_file(path, self.place, self.rewritten(&old).as_bytes())?;
+        replace_file(path, self.node_index, self.rewritten(&old).as_bytes())?;
         Ok(())
     }
 
@@ -44,7 +44,7 @@ impl Config {
                 // The secret stays in its own file.
                 continue;
             }
-            let mut wanted = self.lines_of(index).into_iter();
+            let mut wanted = self.directive_lines(index).into_iter();
             let is_mentioned = lines.iter().any(|line| line.directive == Some(index));
             for line in lines.iter_mut().filter(|line| line.directive == Some(index)) {
                 // Surplus lines become blank.
@@ -71,7 +71,7 @@ impl Config {
     }
 
     /// Returns the lines that set a directive to its current value.
-    fn lines_of(&self, index: usize) -> Vec<String> {
+    fn directive_lines(&self, index: usize) -> Vec<String> {
         let directive = &DIRECTIVES[index];
         let name = directive.name;
         match (&directive.kind, self.value_in_file(index)) {
@@ -83,13 +83,13 @@ impl Config {
             (Kind::Words { accumulates: true, .. }, Value::Words(words)) if !words.is_empty() => {
                 words.chunks(2).map(|pair| format!("{name} {}", pair.join(" "))).collect()
             }
-            (_, value) => vec![format!("{name} {}", written(directive, value))],
+            (_, value) => vec![format!("{name} {}", format_for_file(directive, value))],
         }
     }
 }
 
 /// Formats a value for the configuration file.
-pub(super) fn written(directive: &Directive, value: &Value) -> String {
+pub(super) fn format_for_file(directive: &Directive, value: &Value) -> String {
     match (&directive.kind, value) {
         (Kind::Memory { .. } | Kind::MemoryOrPercent { .. }, Value::Number(bytes @ 0..)) => {
             print_memory(*bytes)
@@ -136,14 +136,14 @@ impl Line {
         if text.is_empty() || text.starts_with('#') {
             return keep(text.into());
         }
-        let name = load::words(text).and_then(|words| words.into_iter().next());
+        let name = load::split_args(text).and_then(|words| words.into_iter().next());
         match name.as_deref().map(|name| (name, table::find(name))) {
             Some((_, Some(index))) => Line { directive: Some(index), ..keep(text.into()) },
-            Some((name, None)) if users::Holder::named(name.as_bytes()).is_some() => {
+            Some((name, None)) if users::PrincipalKind::from_keyword(name.as_bytes()).is_some() => {
                 Line { is_user: true, ..keep(text.into()) }
             }
             Some((name, None)) if name.eq_ignore_ascii_case("include") => keep(text.into()),
-            Some((name, None)) if name.eq_ignore_ascii_case(users::RENAME) => keep(text.into()),
+            Some((name, None)) if name.eq_ignore_ascii_case(users::RENAME_COMMAND) => keep(text.into()),
             // The file was edited after startup. Keep the unrecognized line as a comment.
             _ => keep(format!("# ??? {text}")),
         }
@@ -152,10 +152,10 @@ impl Line {
 
 /// Atomically replaces `path`. Nodes of one process may call this concurrently: `node_index` keeps
 /// their temporary files apart, and the last rename wins.
-pub(super) fn replace_file(path: &Path, place: u16, content: &[u8]) -> io::Result<()> {
+pub(super) fn replace_file(path: &Path, node_index: u16, content: &[u8]) -> io::Result<()> {
     // Resolve symlinks so that the target is replaced, not the link.
     let path = fs::canonicalize(path).unwrap_or_else(|_| path.to_path_buf());
-    let temporary = temporary_name(&path, place);
+    let temporary = temporary_name(&path, node_index);
     let written = write_new(&temporary, content).and_then(|()| fs::rename(&temporary, &path));
     if let Err(error) = written {
         // Cleanup is best effort. The original file is intact.
@@ -168,9 +168,9 @@ pub(super) fn replace_file(path: &Path, place: u16, content: &[u8]) -> io::Resul
     }
 }
 
-fn temporary_name(path: &Path, place: u16) -> PathBuf {
+fn temporary_name(path: &Path, node_index: u16) -> PathBuf {
     let mut name = path.as_os_str().to_os_string();
-    name.push(format!(".{}-{place}.tmp", std::process::id()));
+    name.push(format!(".{}-{node_index}.tmp", std::process::id()));
     name.into()
 }
 

@@ -25,7 +25,7 @@ pub fn read_password(path: &Path) -> io::Result<String> {
     // The limit leaves room for a line ending, and for one byte that shows the excess.
     File::open(path)?.take(PASSWORD_BYTES_MAX as u64 + 3).read_to_string(&mut text)?;
     let password = text.trim_end_matches(['\r', '\n']);
-    let problem = if password.is_empty() {
+    let error = if password.is_empty() {
         "the file is empty"
     } else if password.len() > PASSWORD_BYTES_MAX {
         "the password is longer than 16 KiB"
@@ -34,7 +34,7 @@ pub fn read_password(path: &Path) -> io::Result<String> {
     } else {
         return Ok(password.to_owned());
     };
-    Err(io::Error::new(io::ErrorKind::InvalidData, problem))
+    Err(io::Error::new(io::ErrorKind::InvalidData, error))
 }
 
 /// The secrets on a node's command line: values of sensitive directives, and password rules of users.

@@ -1,6 +1,6 @@
 //! `CONFIG SET`: changes several directives atomically.
 
-use super::directive::{Effect, When};
+use super::directive::{Effect, Mutability};
 use super::error::SetError;
 use super::table::{self, DIRECTIVES};
 use super::{Config, Directive, Value};
@@ -10,14 +10,14 @@ use super::{Config, Directive, Value};
 #[derive(Clone, Debug)]
 pub struct Change {
     /// The directives whose values changed.
-    pub changed: Vec<Changed>,
+    pub changed: Vec<ChangedDirective>,
     /// Warnings to log, such as directives that were set but have no effect.
     pub notices: Vec<String>,
 }
 
 /// A directive whose value changed, with its previous value.
 #[derive(Clone, Debug)]
-pub struct Changed {
+pub struct ChangedDirective {
     pub directive: &'static Directive,
     index: usize,
     before: Value,
@@ -38,14 +38,14 @@ impl Config {
     /// Returns a [`SetError`] if a directive is unknown, repeated or not settable, or if its value
     /// is invalid.
     pub fn set(&mut self, pairs: &[(&[u8], &[u8])], is_local: bool) -> Result<Change, SetError> {
-        let indexes = self.settable(pairs, is_local)?;
+        let indexes = self.settable_indexes(pairs, is_local)?;
         let mut change = Change { changed: Vec::new(), notices: Vec::new() };
         for (&index, (name, value)) in indexes.iter().zip(pairs) {
             match self.parse_setting(index, value) {
-                Ok(value) => self.exchange(index, value, &mut change),
+                Ok(value) => self.replace_value(index, value, &mut change),
                 Err(reason) => {
                     self.undo(change);
-                    return Err(SetError::failed(&name_as_kept(index, name), reason));
+                    return Err(SetError::failed(&canonical_name(index, name), reason));
                 }
             }
         }
@@ -75,18 +75,18 @@ impl Config {
     }
 
     /// Checks that every directive exists and can be set, and returns their table indexes.
-    fn settable(&self, pairs: &[(&[u8], &[u8])], is_local: bool) -> Result<Vec<usize>, SetError> {
+    fn settable_indexes(&self, pairs: &[(&[u8], &[u8])], is_local: bool) -> Result<Vec<usize>, SetError> {
         let mut indexes = Vec::with_capacity(pairs.len());
         for (name, _) in pairs {
             let name = String::from_utf8_lossy(name).into_owned();
             let Some(index) = table::find(&name) else { return Err(SetError::Unknown(name)) };
-            let reason = match DIRECTIVES[index].when {
-                When::Starting => "can't set immutable config",
-                When::Protected if !self.enable_protected_configs().allows(is_local) => {
+            let reason = match DIRECTIVES[index].mutability {
+                Mutability::Immutable => "can't set immutable config",
+                Mutability::Protected if !self.enable_protected_configs().allows(is_local) => {
                     "can't set protected config"
                 }
                 _ if indexes.contains(&index) => "duplicate parameter",
-                _ if self.has_its_place(index) => {
+                _ if self.is_sequential_port(index) => {
                     "the nodes of this process use consecutive ports: change the port in the \
                      configuration file"
                 }
@@ -105,7 +105,7 @@ impl Config {
         DIRECTIVES[index].parse(&[text], &self.values[index])
     }
 
-    fn exchange(&mut self, index: usize, value: Value, change: &mut Change) {
+    fn replace_value(&mut self, index: usize, value: Value, change: &mut Change) {
         let directive = &DIRECTIVES[index];
         if self.values[index] == value {
             return;
@@ -114,12 +114,12 @@ impl Config {
             change.notices.push(format!("{} has no effect: {why}", directive.name));
         }
         let before = std::mem::replace(&mut self.values[index], value);
-        change.changed.push(Changed { directive, index, before });
+        change.changed.push(ChangedDirective { directive, index, before });
     }
 }
 
 /// Returns the table's spelling of the name or alias that the client used.
-fn name_as_kept(index: usize, name: &[u8]) -> String {
+fn canonical_name(index: usize, name: &[u8]) -> String {
     let known = |kept: &&str| kept.as_bytes().eq_ignore_ascii_case(name);
     DIRECTIVES[index].names().find(known).unwrap_or(DIRECTIVES[index].name).into()
 }

@@ -39,7 +39,7 @@ mod tests {
     use super::nearest;
 
     #[test]
-    fn what_is_near_is_suggested() {
+    fn suggests_similar_names() {
         for (typed, expected) in [
             ("maxmemry", Some("maxmemory")),
             ("max-memory", Some("maxmemory")),

@@ -3,42 +3,42 @@
 
 use std::io;
 
-use super::error::Place;
+use super::error::Origin;
 use super::load::fail;
 use super::rewrite::{quoted, replace_file};
 use super::{Config, ConfigError};
 
-pub(super) const RENAME: &str = "rename-command";
+pub(super) const RENAME_COMMAND: &str = "rename-command";
 
 /// Whether an ACL line defines a user or a role.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Holder {
+pub enum PrincipalKind {
     /// An account that clients authenticate as.
     User,
     /// A set of permissions that can be granted to users.
     Role,
 }
 
-impl Holder {
+impl PrincipalKind {
     /// Parses the first argument of a line, ignoring case.
-    pub fn named(word: &[u8]) -> Option<Holder> {
-        let is_named = |holder: &Holder| word.eq_ignore_ascii_case(holder.word().as_bytes());
-        [Holder::User, Holder::Role].into_iter().find(is_named)
+    pub fn from_keyword(word: &[u8]) -> Option<PrincipalKind> {
+        let is_named = |principal_kind: &PrincipalKind| word.eq_ignore_ascii_case(principal_kind.keyword().as_bytes());
+        [PrincipalKind::User, PrincipalKind::Role].into_iter().find(is_named)
     }
 
     /// Returns the keyword that starts a line of this kind.
-    pub fn word(self) -> &'static str {
+    pub fn keyword(self) -> &'static str {
         match self {
-            Holder::User => "user",
-            Holder::Role => "role",
+            PrincipalKind::User => "user",
+            PrincipalKind::Role => "role",
         }
     }
 }
 
 /// A user or role defined in the configuration.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ToldUser {
-    pub holder: Holder,
+pub struct ConfiguredUser {
+    pub principal_kind: PrincipalKind,
     pub name: String,
     /// ACL rules, in the order in which they apply.
     pub rules: Vec<String>,
@@ -46,12 +46,12 @@ pub struct ToldUser {
 
 impl Config {
     /// Returns the users and roles defined by the file and flags.
-    pub fn users(&self) -> &[ToldUser] {
+    pub fn users(&self) -> &[ConfiguredUser] {
         &self.users
     }
 
     /// Replaces the users and roles, so that `CONFIG REWRITE` saves the current ones.
-    pub fn tell_users(&mut self, users: Vec<ToldUser>) {
+    pub fn set_users(&mut self, users: Vec<ConfiguredUser>) {
         self.users = users;
     }
 
@@ -61,7 +61,7 @@ impl Config {
     /// Returns `NotFound` if `aclfile` is not set, or the I/O error if the file cannot be written.
     pub fn write_aclfile(&self, content: &[u8]) -> io::Result<()> {
         let path = self.aclfile().ok_or(io::ErrorKind::NotFound)?;
-        replace_file(path, self.place, content)
+        replace_file(path, self.node_index, content)
     }
 
     /// Returns the `[old, new]` pairs of `rename-command`, in file order. An empty new name
@@ -75,21 +75,21 @@ impl Config {
         &mut self,
         kind: &str,
         words: &[&str],
-        place: &Place,
+        place: &Origin,
     ) -> Result<bool, ConfigError> {
-        let renames = kind.eq_ignore_ascii_case(RENAME);
-        match (Holder::named(kind.as_bytes()), words) {
+        let renames = kind.eq_ignore_ascii_case(RENAME_COMMAND);
+        match (PrincipalKind::from_keyword(kind.as_bytes()), words) {
             (None, _) if !renames => return Ok(false),
             (None, [old, new]) => self.renamed_commands.push([*old, *new].map(str::to_owned)),
-            (Some(holder), [name, rules @ ..]) => {
-                if self.users.iter().any(|known| known.holder == holder && known.name == *name) {
-                    let problem = format!(
+            (Some(principal_kind), [name, rules @ ..]) => {
+                if self.users.iter().any(|known| known.principal_kind == principal_kind && known.name == *name) {
+                    let error = format!(
                         "Duplicate {kind} found. A {kind} can only be defined once in config files"
                     );
-                    return fail(place.clone(), format!("{kind} {name}: {problem}"));
+                    return fail(place.clone(), format!("{kind} {name}: {error}"));
                 }
                 let rules = rules.iter().map(|rule| (*rule).to_owned()).collect();
-                self.users.push(ToldUser { holder, name: (*name).to_owned(), rules });
+                self.users.push(ConfiguredUser { principal_kind, name: (*name).to_owned(), rules });
             }
             _ => return fail(place.clone(), format!("{kind}: wrong number of arguments")),
         }
@@ -104,7 +104,7 @@ impl Config {
                 let is_plain = !word.is_empty() && !word.contains(['"', '\'', '\\', ' ']);
                 if is_plain { word.clone() } else { quoted(word) }
             });
-            format!("{} {}", user.holder.word(), words.collect::<Vec<_>>().join(" "))
+            format!("{} {}", user.principal_kind.keyword(), words.collect::<Vec<_>>().join(" "))
         })
     }
 }

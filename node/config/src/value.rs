@@ -46,7 +46,7 @@ impl Directive {
     /// Returns the error message for an invalid value, or for a non-default value of a rejected
     /// directive.
     pub fn parse(&self, words: &[&str], current: &Value) -> Result<Value, String> {
-        let value = if self.kind.takes_many() {
+        let value = if self.kind.is_multi_arg() {
             let mut words: Vec<&str> = words.iter().flat_map(|word| word.split(' ')).collect();
             if words == [""] {
                 words.clear();
@@ -57,7 +57,7 @@ impl Directive {
             parse_one(&self.kind, word)?
         };
         match self.effect {
-            Effect::Refused(why) if value != self.default_value() => Err(why.into()),
+            Effect::Rejected(why) if value != self.default_value() => Err(why.into()),
             _ => Ok(value),
         }
     }

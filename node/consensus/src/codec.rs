@@ -190,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn entries_survive_the_wire_and_the_disk() {
+    fn entries_round_trip_through_wire_and_record() {
         for entry in entries() {
             let bytes = entry_to_wire(entry.clone()).encode_to_vec();
             let back = entry_from_wire(wire::Entry::decode(&bytes[..]).unwrap()).unwrap();
@@ -200,7 +200,7 @@ mod tests {
     }
 
     #[test]
-    fn a_stored_membership_survives_the_disk_even_when_empty() {
+    fn stored_membership_round_trips_even_when_empty() {
         let full = StoredMembership::new(
             Some(LogId::new_term_index(2, 9)),
             Membership::new_with_defaults(vec![BTreeSet::from([1])], [2]),
@@ -212,7 +212,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_entry_is_refused() {
+    fn malformed_messages_are_rejected() {
         let unknown = wire::Entry { kind: 9, ..Default::default() };
         assert!(matches!(entry_from_wire(unknown), Err(Malformed::UnknownKind(9))));
         let mut garbage =

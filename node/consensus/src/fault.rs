@@ -14,12 +14,12 @@ use crate::lease::Lease;
 
 /// Records the first fatal error of a group. Can be raised from any thread.
 #[derive(Clone, Debug)]
-pub(crate) struct Fault {
+pub(crate) struct GroupFault {
     lease: Lease,
     first: Arc<watch::Sender<Option<String>>>,
 }
 
-impl Fault {
+impl GroupFault {
     pub(crate) fn new(lease: Lease) -> Self {
         Self { lease, first: Arc::new(watch::channel(None).0) }
     }
@@ -32,11 +32,11 @@ impl Fault {
     /// that openraft expects.
     pub(crate) fn raise(
         &self,
-        doing: &str,
+        operation: &str,
         error: impl fmt::Display + Into<io::Error>,
     ) -> io::Error {
         self.lease.poison();
-        let message = format!("{doing}: {error}");
+        let message = format!("{operation}: {error}");
         self.first.send_if_modified(|first| {
             let is_first = first.is_none();
             if is_first {

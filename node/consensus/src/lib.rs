@@ -103,60 +103,60 @@
 //! [`NotAppended`]: Outcome::NotAppended
 //! [`Unknown`]: Outcome::Unknown
 
-mod archiving;
-mod audience;
+mod archiver;
+mod cache_retention;
 mod bus;
 mod clock;
 mod codec;
 mod fault;
 mod group;
-mod growth;
-mod image;
+mod log_size;
+mod snapshot_store;
 mod integrity;
 mod lease;
 mod log;
 mod machine;
 mod network;
 mod outcome;
-mod pulse;
-mod quarantine;
-mod recovery;
+mod watchdog;
+mod election_gate;
+mod load_progress;
 mod runtime;
-mod saving;
-mod state_machine;
+mod snapshot_status;
+mod machine_adapter;
 mod timing;
 mod tls;
 mod transport;
 mod types;
 mod watch;
-mod way;
-mod world;
+mod timeline;
+mod env;
 
-pub use archiving::{ArchiveOptions, Archiving};
+pub use archiver::{ArchiveOptions, ArchiveStatus};
 pub use bus::{
-    Admin, Admission, Announcement, Arrivals, Bus, Consignment, Interests, Messages, Parcels,
-    ProposeError, Receipts, Registry, Secret, UNAUTHENTICATED_MAX,
+    Admin, Admission, Announcement, MigrationHandler, Bus, MigrationChunkStream, InterestStream, PubSubHandler, PublishStream,
+    ProposeError, ChunkAckStream, Registry, Secret, UNAUTHENTICATED_MAX,
 };
 pub use clock::{CLOCK_SKEW_MAX_MS, Clock, ClockSkew, NodeClock};
 pub use group::{
-    CopyWriter, GroupError, GroupHandle, GroupOptions, GroupStatus, LogKind, NotLeader, Role,
-    Standing, Step, Wanted,
+    ExportWriter, GroupError, GroupHandle, GroupOptions, GroupStatus, LogKind, NotLeader, Role,
+    RaftState, MembershipStep, DesiredMembership,
 };
-pub use growth::Sizes;
-pub use image::{Check, Load, Whole};
+pub use log_size::CompactionLimits;
+pub use snapshot_store::{SnapshotVerifier, SnapshotLoader, BufferLoader};
 pub use integrity::IntegrityEvent;
-pub use machine::{Machine, Progress};
+pub use machine::{StateMachine, SnapshotProgress};
 pub use network::peers::Peers;
-pub use outcome::{Outcome, Outcomes};
-pub use pulse::Pulse;
+pub use outcome::{Outcome, OutcomeCallback};
+pub use watchdog::StallWatchdog;
 pub use quoris_backoff::Backoff;
 pub use quoris_storage::Stamp;
-pub use recovery::Recovery;
-pub use runtime::Scope;
-pub use saving::Saving;
+pub use load_progress::LoadProgress;
+pub use runtime::RngScope;
+pub use snapshot_status::SnapshotStatus;
 pub use timing::{Durability, Timing};
 pub use tls::{BusTls, Encryption};
 pub use transport::{AddressBook, Tcp, Transport};
 pub use types::{Committed, ENTRY_BYTES_MAX, GroupId, LogPosition, Proposal, RaftId};
-pub use way::{Station, Way};
-pub use world::{Offload, Syncers, World, sync_inline, sync_on_threads};
+pub use timeline::{Stage, EntryTimeline};
+pub use env::{Offload, SyncerFactory, GroupEnv, sync_inline, sync_on_threads};

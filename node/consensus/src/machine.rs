@@ -2,13 +2,13 @@
 
 use std::task::{Context, Poll};
 
-use crate::image::{Check, Load};
-use crate::recovery::Recovery;
+use crate::snapshot_store::{SnapshotVerifier, SnapshotLoader};
+use crate::load_progress::LoadProgress;
 use crate::types::{Committed, LogPosition};
 
 /// Result of one step of serializing a snapshot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Progress {
+pub enum SnapshotProgress {
     /// More bytes follow.
     More,
     Complete,
@@ -22,7 +22,7 @@ pub enum Progress {
 ///
 /// It lives on the node thread and is only called there, so it may hold `Rc`s
 /// and need not be `Send`. Calls never overlap.
-pub trait Machine: 'static {
+pub trait StateMachine: 'static {
     /// Returns the position of the last applied entry or restored snapshot, or `None` if the
     /// machine is empty. A group must be started with an empty machine, which it restores from the
     /// newest snapshot and the log.
@@ -30,12 +30,12 @@ pub trait Machine: 'static {
 
     /// Returns the counter in which the group reports how much of the snapshot it has loaded at
     /// startup.
-    fn recovery(&self) -> Recovery {
-        Recovery::default()
+    fn load_progress(&self) -> LoadProgress {
+        LoadProgress::default()
     }
 
     /// Polled before an entry is applied or a snapshot is restored. `Pending` delays the operation.
-    fn poll_free(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+    fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         let _ = cx;
         Poll::Ready(())
     }
@@ -45,7 +45,7 @@ pub trait Machine: 'static {
 
     /// Returns the reason why the machine cannot continue, if any. Checked after every entry;
     /// `Some` stops the group before the effects of the entry become visible.
-    fn defect(&self) -> Option<String> {
+    fn fatal_error(&self) -> Option<String> {
         None
     }
 
@@ -61,13 +61,13 @@ pub trait Machine: 'static {
     /// Starts a snapshot of the state as of [`StateMachine::applied`] and appends its first bytes
     /// to `out`. Entries applied later must not affect it. An unfinished earlier snapshot is
     /// abandoned.
-    fn begin_image(&mut self, out: &mut Vec<u8>) -> Progress;
+    fn begin_snapshot(&mut self, out: &mut Vec<u8>) -> SnapshotProgress;
 
     /// Appends as many further bytes of the snapshot as can be produced in a fraction of a
     /// millisecond.
-    fn continue_image(&mut self, out: &mut Vec<u8>) -> Progress {
+    fn continue_snapshot(&mut self, out: &mut Vec<u8>) -> SnapshotProgress {
         let _ = out;
-        Progress::Replaced
+        SnapshotProgress::Replaced
     }
 
     /// Whether the snapshot bytes produced so far end in the middle of a record.
@@ -77,12 +77,12 @@ pub trait Machine: 'static {
 
     /// Returns a verifier that the next snapshot must pass before it replaces the log, if the
     /// machine has one.
-    fn check(&self) -> Option<Box<dyn Check>> {
+    fn verifier(&self) -> Option<Box<dyn SnapshotVerifier>> {
         None
     }
 
     /// Creates an empty loader for a snapshot.
-    fn loader(&self) -> Box<dyn Load>;
+    fn loader(&self) -> Box<dyn SnapshotLoader>;
 
     /// Replaces the state with the snapshot taken at `position`. `loaded` was created by
     /// [`StateMachine::loader`] and has been fed the whole snapshot.
@@ -92,6 +92,6 @@ pub trait Machine: 'static {
     fn restore(
         &mut self,
         position: Option<LogPosition>,
-        loaded: Box<dyn Load>,
+        loaded: Box<dyn SnapshotLoader>,
     ) -> anyhow::Result<()>;
 }

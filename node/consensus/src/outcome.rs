@@ -33,7 +33,7 @@ pub enum Outcome {
 /// Receives every outcome that is not an apply, with the proposal's tag. Called
 /// on the node thread, and never from within
 /// [`GroupHandle::propose`](crate::GroupHandle::propose).
-pub type Outcomes = Arc<dyn Fn(u64, Outcome) + Send + Sync>;
+pub type OutcomeCallback = Arc<dyn Fn(u64, Outcome) + Send + Sync>;
 
 /// `(index, tag)` pairs of committed entries that have not been applied yet, in log order.
 #[derive(Clone, Debug, Default)]
@@ -62,58 +62,58 @@ impl CommittedTags {
 
 /// The openraft responder of one proposal, which reports its outcome.
 #[derive(Debug)]
-pub struct Ticket<T> {
-    claim: Option<Claim>,
+pub struct ProposalResponder<T> {
+    pending: Option<PendingProposal>,
     result: std::marker::PhantomData<fn(T)>,
 }
 
 /// The state of a responder that has not received a result yet.
-struct Claim {
+struct PendingProposal {
     tag: u64,
     me: RaftId,
     tags: CommittedTags,
-    sink: Outcomes,
+    sink: OutcomeCallback,
 }
 
-impl std::fmt::Debug for Claim {
+impl std::fmt::Debug for PendingProposal {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("PendingProposal").field("tag", &self.tag).finish_non_exhaustive()
     }
 }
 
-impl<T> Ticket<T> {
-    pub(crate) fn new(tag: u64, me: RaftId, tags: CommittedTags, sink: Outcomes) -> Self {
-        let claim = Claim { tag, me, tags, sink };
-        Self { claim: Some(claim), result: std::marker::PhantomData }
+impl<T> ProposalResponder<T> {
+    pub(crate) fn new(tag: u64, me: RaftId, tags: CommittedTags, sink: OutcomeCallback) -> Self {
+        let pending = PendingProposal { tag, me, tags, sink };
+        Self { pending: Some(pending), result: std::marker::PhantomData }
     }
 }
 
-impl<T: OptionalSend + 'static> Responder<TypeConfig, T> for Ticket<T> {
+impl<T: OptionalSend + 'static> Responder<TypeConfig, T> for ProposalResponder<T> {
     fn on_commit(&mut self, log_id: LogId) {
-        if let Some(claim) = &self.claim {
-            claim.tags.push(log_id.index, claim.tag);
+        if let Some(pending) = &self.pending {
+            pending.tags.push(log_id.index, pending.tag);
         }
     }
 
     fn on_complete(mut self, result: T) {
-        let Some(claim) = self.claim.take() else { return };
+        let Some(pending) = self.pending.take() else { return };
         let result: &dyn Any = &result;
         match result.downcast_ref::<ClientWriteResult<TypeConfig>>() {
             // The state machine has applied the entry with its tag.
             Some(Ok(_)) => {}
             Some(Err(ClientWriteError::ForwardToLeader(forward))) => {
-                let leader = forward.leader_id.filter(|leader| *leader != claim.me);
-                (claim.sink)(claim.tag, Outcome::NotAppended { leader });
+                let leader = forward.leader_id.filter(|leader| *leader != pending.me);
+                (pending.sink)(pending.tag, Outcome::NotAppended { leader });
             }
-            _ => (claim.sink)(claim.tag, Outcome::Unknown),
+            _ => (pending.sink)(pending.tag, Outcome::Unknown),
         }
     }
 }
 
-impl<T> Drop for Ticket<T> {
+impl<T> Drop for ProposalResponder<T> {
     fn drop(&mut self) {
-        if let Some(claim) = self.claim.take() {
-            (claim.sink)(claim.tag, Outcome::Unknown);
+        if let Some(pending) = self.pending.take() {
+            (pending.sink)(pending.tag, Outcome::Unknown);
         }
     }
 }
@@ -126,13 +126,13 @@ mod tests {
 
     type Result = ClientWriteResult<TypeConfig>;
 
-    fn outcome_of(end: impl FnOnce(Ticket<Result>)) -> Vec<(u64, Outcome)> {
+    fn outcome_of(end: impl FnOnce(ProposalResponder<Result>)) -> Vec<(u64, Outcome)> {
         let seen = Arc::new(Mutex::new(Vec::new()));
-        let sink: Outcomes = {
+        let sink: OutcomeCallback = {
             let seen = Arc::clone(&seen);
             Arc::new(move |tag, outcome| seen.lock().unwrap().push((tag, outcome)))
         };
-        end(Ticket::new(9, 1, CommittedTags::default(), sink));
+        end(ProposalResponder::new(9, 1, CommittedTags::default(), sink));
         Arc::try_unwrap(seen).ok().unwrap().into_inner().unwrap()
     }
 
@@ -141,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_refusal_before_the_log_may_be_repeated() {
+    fn rejection_before_append_is_not_appended() {
         let refused = [
             (forward(Some(2), ForwardReason::NotLeader), Some(2)),
             (forward(None, ForwardReason::LeaseExpired), None),
@@ -156,7 +156,7 @@ mod tests {
     }
 
     #[test]
-    fn a_discarded_entry_and_a_dropped_ticket_are_unknown() {
+    fn discarded_entry_and_dropped_responder_are_unknown() {
         let discarded =
             ClientWriteError::LogEntryDiscarded(forward(Some(2), ForwardReason::NotLeader));
         let seen = outcome_of(|t| t.on_complete(Err(discarded)));

@@ -22,14 +22,14 @@ use openraft_rt_tokio::{TokioInstant, TokioRuntime};
 use crate::watch::Watch;
 
 /// openraft's runtime, in production and under simulation.
-pub type Runtime = DeterministicRng<Brisk>;
+pub type Runtime = DeterministicRng<YieldingRuntime>;
 
 /// Sleeps shorter than this only yield.
 const SHORTEST_SLEEP: Duration = Duration::from_micros(50);
 
 /// A tokio runtime that yields instead of rounding very short sleeps up to a millisecond.
 #[derive(Debug)]
-pub struct Brisk(TokioRuntime);
+pub struct YieldingRuntime(TokioRuntime);
 
 /// The sleep future of [`YieldingRuntime`].
 #[derive(Debug)]
@@ -57,7 +57,7 @@ impl Future for Sleep {
     }
 }
 
-impl AsyncRuntime for Brisk {
+impl AsyncRuntime for YieldingRuntime {
     type JoinError = <TokioRuntime as AsyncRuntime>::JoinError;
     type JoinHandle<T: OptionalSend + 'static> = <TokioRuntime as AsyncRuntime>::JoinHandle<T>;
     type Sleep = Sleep;
@@ -126,18 +126,18 @@ impl AsyncRuntime for Brisk {
 
 /// Deterministic source of seeds for a node's Raft tasks.
 #[derive(Clone, Debug)]
-pub struct Scope {
+pub struct RngScope {
     next: Arc<AtomicU64>,
 }
 
-impl Scope {
+impl RngScope {
     /// Equal seeds yield equal sequences.
     pub fn new(seed: u64) -> Self {
         Self { next: Arc::new(AtomicU64::new(seed)) }
     }
 
     /// Returns the next pseudo-random number.
-    pub(crate) fn draw(&self) -> u64 {
+    pub(crate) fn next_seed(&self) -> u64 {
         // SplitMix64: the odd increment visits all 2^64 states, and the mixing decorrelates
         // consecutive ones.
         const STEP: u64 = 0x9e37_79b9_7f4a_7c15;
@@ -149,7 +149,7 @@ impl Scope {
 
     /// Runs a future that may call into Raft.
     pub(crate) fn run<F: Future>(&self, future: F) -> impl Future<Output = F::Output> + use<F> {
-        Runtime::scope(self.draw(), future)
+        Runtime::scope(self.next_seed(), future)
     }
 }
 
@@ -158,24 +158,24 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn a_sleep_shorter_than_the_timer_only_yields() {
+    async fn very_short_sleep_only_yields() {
         let before = tokio::time::Instant::now();
-        Brisk::sleep(Duration::from_micros(1)).await;
+        YieldingRuntime::sleep(Duration::from_micros(1)).await;
         assert_eq!(before.elapsed(), Duration::ZERO);
-        Brisk::sleep(Duration::from_millis(2)).await;
+        YieldingRuntime::sleep(Duration::from_millis(2)).await;
         assert!(before.elapsed() >= Duration::from_millis(2));
     }
 
     #[test]
-    fn openraft_finds_what_it_expects() {
-        openraft_rt::testing::Suite::<Brisk>::test_all();
+    fn passes_openraft_runtime_suite() {
+        openraft_rt::testing::Suite::<YieldingRuntime>::test_all();
     }
 
     #[test]
-    fn the_same_seed_draws_the_same_numbers() {
+    fn same_seed_yields_same_sequence() {
         let draw = |seed| {
-            let scope = Scope::new(seed);
-            [scope.draw(), scope.draw(), scope.draw()]
+            let scope = RngScope::new(seed);
+            [scope.next_seed(), scope.next_seed(), scope.next_seed()]
         };
         assert_eq!(draw(7), draw(7));
         assert_ne!(draw(7), draw(8));

@@ -105,7 +105,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn both_families_share_a_port() {
+    async fn ipv4_and_ipv6_can_bind_the_same_port() {
         let four = Tcp.bind((Ipv4Addr::UNSPECIFIED, 0).into()).await.expect("a free port");
         let port = four.local_addr().expect("it is bound").port();
         // IPv6 may be unavailable on this machine, but the port must not be in use.

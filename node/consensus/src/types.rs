@@ -11,7 +11,7 @@ use openraft::{EmptyNode, OptionalSend};
 
 pub use quoris_storage::Stamp;
 
-use crate::outcome::Ticket;
+use crate::outcome::ProposalResponder;
 use crate::runtime::Runtime;
 
 /// A node's Raft id: the first 16 hex digits of its 40-digit node id. Never reused for another data
@@ -108,7 +108,7 @@ impl openraft::RaftTypeConfig for TypeConfig {
     type Payload = openraft::EntryPayload<Batch, RaftId, EmptyNode>;
     type Entry = openraft::impls::Entry<CommittedLeaderId, Self::Payload>;
     type Responder<T>
-        = Ticket<T>
+        = ProposalResponder<T>
     where
         T: OptionalSend + 'static;
     type Batch<T>
@@ -128,7 +128,7 @@ pub(crate) type Payload = openraft::alias::PayloadOf<TypeConfig>;
 pub(crate) type Membership = openraft::Membership<RaftId, EmptyNode>;
 pub(crate) type StoredMembership = openraft::alias::StoredMembershipOf<TypeConfig>;
 pub(crate) type SnapshotMeta = openraft::alias::SnapshotMetaOf<TypeConfig>;
-pub(crate) type Raft = openraft::Raft<TypeConfig, crate::state_machine::StateMachine>;
+pub(crate) type Raft = openraft::Raft<TypeConfig, crate::machine_adapter::MachineAdapter>;
 
 impl From<LogId> for LogPosition {
     fn from(id: LogId) -> Self {

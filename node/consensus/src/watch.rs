@@ -19,16 +19,16 @@ struct Shared<T> {
     value: RwLock<T>,
     /// Counts the values sent; changed while `value` is locked for writing.
     version: AtomicU64,
-    ends: Mutex<Ends>,
+    endpoints: Mutex<Endpoints>,
 }
 
 /// The senders and receivers of a channel.
 #[derive(Default)]
-struct Ends {
+struct Endpoints {
     senders: usize,
     receivers: usize,
     /// The most recently assigned receiver id.
-    next: u64,
+    last_id: u64,
     /// The receivers that wait for a value.
     waiting: Vec<(u64, Waker)>,
     /// An empty vector that is swapped with `waiting` to reuse its allocation.
@@ -36,8 +36,8 @@ struct Ends {
 }
 
 impl<T> Shared<T> {
-    fn ends(&self) -> MutexGuard<'_, Ends> {
-        self.ends.lock().unwrap_or_else(PoisonError::into_inner)
+    fn endpoints(&self) -> MutexGuard<'_, Endpoints> {
+        self.endpoints.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn value(&self) -> RwLockReadGuard<'_, T> {
@@ -51,35 +51,35 @@ impl<T> Shared<T> {
     /// Modifies the value, and wakes the receivers if `change` returns true.
     fn change(&self, change: impl FnOnce(&mut T) -> bool) -> bool {
         let mut value = self.value.write().unwrap_or_else(PoisonError::into_inner);
-        let matters = change(&mut value);
-        if matters {
+        let modified = change(&mut value);
+        if modified {
             self.version.fetch_add(1, Ordering::Release);
         }
         drop(value);
-        if matters {
+        if modified {
             self.wake();
         }
-        matters
+        modified
     }
 
     fn wake(&self) {
-        let mut ends = self.ends();
-        if ends.waiting.is_empty() {
+        let mut endpoints = self.endpoints();
+        if endpoints.waiting.is_empty() {
             return;
         }
-        let spare = std::mem::take(&mut ends.spare);
-        let mut woken = std::mem::replace(&mut ends.waiting, spare);
+        let spare = std::mem::take(&mut endpoints.spare);
+        let mut woken = std::mem::replace(&mut endpoints.waiting, spare);
         // Waking may drop a task and with it a receiver, which takes this lock.
-        drop(ends);
+        drop(endpoints);
         woken.drain(..).for_each(|(_, waker)| waker.wake());
-        self.ends().spare = woken;
+        self.endpoints().spare = woken;
     }
 
     fn receiver(self: &Arc<Self>, seen: u64) -> Receiver<T> {
-        let mut ends = self.ends();
-        ends.receivers += 1;
-        ends.next += 1;
-        Receiver { shared: Arc::clone(self), name: ends.next, seen }
+        let mut endpoints = self.endpoints();
+        endpoints.receivers += 1;
+        endpoints.last_id += 1;
+        Receiver { shared: Arc::clone(self), id: endpoints.last_id, seen }
     }
 }
 
@@ -87,17 +87,17 @@ pub struct Sender<T>(Arc<Shared<T>>);
 
 impl<T> Clone for Sender<T> {
     fn clone(&self) -> Self {
-        self.0.ends().senders += 1;
+        self.0.endpoints().senders += 1;
         Self(Arc::clone(&self.0))
     }
 }
 
 impl<T> Drop for Sender<T> {
     fn drop(&mut self) {
-        let mut ends = self.0.ends();
-        ends.senders -= 1;
-        let is_last = ends.senders == 0;
-        drop(ends);
+        let mut endpoints = self.0.endpoints();
+        endpoints.senders -= 1;
+        let is_last = endpoints.senders == 0;
+        drop(endpoints);
         if is_last {
             self.0.wake();
         }
@@ -106,7 +106,7 @@ impl<T> Drop for Sender<T> {
 
 pub struct Receiver<T> {
     shared: Arc<Shared<T>>,
-    name: u64,
+    id: u64,
     /// Version of the last value seen.
     seen: u64,
 }
@@ -119,27 +119,27 @@ impl<T> Clone for Receiver<T> {
 
 impl<T> Drop for Receiver<T> {
     fn drop(&mut self) {
-        let mut ends = self.shared.ends();
-        ends.receivers -= 1;
-        ends.waiting.retain(|(name, _)| *name != self.name);
+        let mut endpoints = self.shared.endpoints();
+        endpoints.receivers -= 1;
+        endpoints.waiting.retain(|(id, _)| *id != self.id);
     }
 }
 
 impl<T> Receiver<T> {
     fn poll_changed(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), RecvError>> {
-        let mut ends = self.shared.ends();
+        let mut endpoints = self.shared.endpoints();
         // A sender increments the version before it checks for waiters, so no wakeup is lost.
         let version = self.shared.version();
         if self.seen != version {
             self.seen = version;
             return Poll::Ready(Ok(()));
         }
-        if ends.senders == 0 {
+        if endpoints.senders == 0 {
             return Poll::Ready(Err(RecvError(())));
         }
-        match ends.waiting.iter_mut().find(|(name, _)| *name == self.name) {
+        match endpoints.waiting.iter_mut().find(|(id, _)| *id == self.id) {
             Some((_, waker)) => waker.clone_from(cx.waker()),
-            None => ends.waiting.push((self.name, cx.waker().clone())),
+            None => endpoints.waiting.push((self.id, cx.waker().clone())),
         }
         Poll::Pending
     }
@@ -151,9 +151,9 @@ impl watch::Watch for Watch {
     type Ref<'a, T: OptionalSend + 'a> = RwLockReadGuard<'a, T>;
 
     fn channel<T: OptionalSend + OptionalSync>(init: T) -> (Sender<T>, Receiver<T>) {
-        let ends = Ends { senders: 1, ..Ends::default() };
+        let endpoints = Endpoints { senders: 1, ..Endpoints::default() };
         let version = AtomicU64::new(0);
-        let shared = Shared { value: RwLock::new(init), version, ends: Mutex::new(ends) };
+        let shared = Shared { value: RwLock::new(init), version, endpoints: Mutex::new(endpoints) };
         let sender = Sender(Arc::new(shared));
         let receiver = sender.0.receiver(0);
         (sender, receiver)
@@ -162,7 +162,7 @@ impl watch::Watch for Watch {
 
 impl<T: OptionalSend + OptionalSync> watch::WatchSender<Watch, T> for Sender<T> {
     fn send(&self, value: T) -> Result<(), watch::SendError<T>> {
-        if self.0.ends().receivers == 0 {
+        if self.0.endpoints().receivers == 0 {
             return Err(watch::SendError(value));
         }
         self.0.change(|current| {

@@ -10,15 +10,15 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cluster::Cluster;
-use common::{PATIENCE, Setup, run};
+use common::{TIMEOUT, Setup, run};
 use quoris_consensus::ArchiveOptions;
 use quoris_storage::{Archive, LogItem, LogTail, RealDisk, RecordKind};
 use tempfile::TempDir;
 
 /// Nodes on real disks that share one archive under `dir`.
 fn setup(dir: &TempDir, backlog_bytes: u64) -> Setup {
-    let patience = Duration::from_millis(100);
-    let archive = ArchiveOptions { dir: dir.path().join("archive"), patience, backlog_bytes };
+    let max_delay = Duration::from_millis(100);
+    let archive = ArchiveOptions { dir: dir.path().join("archive"), max_delay, backlog_bytes };
     Setup { real: true, archive: Some(archive), ..Setup::default() }
 }
 
@@ -46,16 +46,16 @@ fn batches(archive: &Archive) -> Vec<Bytes> {
 }
 
 async fn until(what: &str, mut is_true: impl FnMut() -> bool) {
-    let look = async {
+    let poll = async {
         while !is_true() {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     };
-    tokio::time::timeout(PATIENCE, look).await.unwrap_or_else(|_| panic!("timed out waiting until {what}"));
+    tokio::time::timeout(TIMEOUT, poll).await.unwrap_or_else(|_| panic!("timed out waiting until {what}"));
 }
 
 #[test]
-fn every_entry_is_archived_once_whoever_leads() {
+fn every_entry_is_archived_once_across_leader_changes() {
     run(async {
         let dir = tempfile::tempdir().unwrap();
         fs::create_dir(dir.path().join("archive")).unwrap();
@@ -78,7 +78,7 @@ fn every_entry_is_archived_once_whoever_leads() {
 }
 
 #[test]
-fn the_log_waits_for_the_archive_up_to_a_limit() {
+fn purge_waits_for_the_archive_up_to_the_backlog_limit() {
     run(async {
         let dir = tempfile::tempdir().unwrap();
         let limit = 100_000;
@@ -92,7 +92,7 @@ fn the_log_waits_for_the_archive_up_to_a_limit() {
             applied.unwrap().index
         };
         // The archive is missing.
-        until("archiving fails", || node.group.archiving().unwrap().is_failing).await;
+        until("archiving fails", || node.group.archive_status().unwrap().is_failing).await;
         cluster.write_many("entry ", 100).await;
         let first = save().await;
         cluster.write_many("more ", 10).await;
@@ -100,7 +100,7 @@ fn the_log_waits_for_the_archive_up_to_a_limit() {
         fs::create_dir(dir.path().join("archive")).unwrap();
         until("the log is purged", || purged() >= first).await;
         assert_eq!(batches(&archive(&dir)).len(), 110);
-        assert!(!node.group.archiving().unwrap().is_failing);
+        assert!(!node.group.archive_status().unwrap().is_failing);
 
         fs::rename(dir.path().join("archive"), dir.path().join("gone")).unwrap();
         cluster.write(vec![b'v'; limit as usize + 70_000]).await;

@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use cluster::Cluster;
-use common::{Book, CLUSTER, Home, Kind, Setup, run};
+use common::{TestAddressBook, CLUSTER, NodeConfig, Kind, Setup, run};
 use quoris_consensus::{
     Announcement, Durability, GroupError, GroupId, Outcome, ProposeError, Role, Secret,
 };
@@ -37,7 +37,7 @@ fn a_killed_leader_is_replaced_and_catches_up_when_it_returns() {
 }
 
 #[test]
-fn acknowledged_entries_survive_a_power_cut_of_everybody() {
+fn acknowledged_entries_survive_power_failure_of_all_nodes() {
     for log in [Kind::Segments, Kind::Meta] {
         run(async move {
             let mut cluster = Cluster::start(3, Setup { log, ..Setup::default() }).await;
@@ -70,7 +70,7 @@ fn batches_in_flight_are_applied_in_order_and_answered_under_their_tags() {
 }
 
 #[test]
-fn a_node_that_is_alone_leads_at_once_and_again_after_a_restart() {
+fn sole_voter_leads_immediately_and_after_restart() {
     run(async {
         let mut cluster = Cluster::start(1, Setup::default()).await;
         cluster.write_many("a", 10).await;
@@ -128,7 +128,7 @@ fn the_log_is_compacted_by_bytes_and_a_far_behind_follower_gets_the_snapshot() {
             let entries = cluster.agrees_on(count).await;
             assert_eq!(entries.first(), Some(&Bytes::from("first")));
             assert_eq!(entries.last(), Some(&Bytes::from("last")));
-            assert!(cluster.nodes[&follower].ledger.borrow().restored > 0);
+            assert!(cluster.nodes[&follower].machine.borrow().restored > 0);
 
             // The installed snapshot survives a restart.
             cluster.kill(follower).await;
@@ -140,7 +140,7 @@ fn the_log_is_compacted_by_bytes_and_a_far_behind_follower_gets_the_snapshot() {
 }
 
 #[test]
-fn it_works_on_a_real_disk_with_real_threads() {
+fn group_replicates_on_real_disks_with_threads() {
     for log in [Kind::Segments, Kind::Meta] {
         run(async move {
             let setup = Setup { log, real: true, snapshot_log_bytes: 2000, ..Setup::default() };
@@ -164,23 +164,23 @@ fn it_works_on_a_real_disk_with_real_threads() {
 }
 
 #[test]
-fn a_stranger_is_refused() {
+fn unauthenticated_peer_is_rejected() {
     run(async {
         let cluster = Cluster::start(3, Setup::default()).await;
         let wrong = [Secret::new("wrong-horse"), None];
         for secret in wrong {
-            let stranger = Home::new(9, &cluster.book, &Setup { secret, ..Setup::default() });
-            let world = stranger.world();
+            let outsider = NodeConfig::new(9, &cluster.book, &Setup { secret, ..Setup::default() });
+            let env = outsider.env();
             for node in 1..=3 {
-                let refusal = world.peers.ping(9, node, CLUSTER).await.unwrap_err();
-                assert!(refusal.to_string().contains("Unauthenticated"), "{refusal}");
+                let error = env.peers.ping(9, node, CLUSTER).await.unwrap_err();
+                assert!(error.to_string().contains("Unauthenticated"), "{error}");
             }
         }
         let address = cluster.book.0.lock().unwrap()[&1];
         let endpoint = Endpoint::from_shared(format!("http://{address}")).unwrap();
         let mut candidate = RaftClient::new(endpoint.connect().await.unwrap());
-        let refusal = candidate.vote(VoteRequest::default()).await.unwrap_err();
-        assert_eq!(refusal.code(), Code::Unauthenticated);
+        let error = candidate.vote(VoteRequest::default()).await.unwrap_err();
+        assert_eq!(error.code(), Code::Unauthenticated);
         let other = cluster.nodes[&1].peers.ping(1, 2, "another cluster").await.unwrap_err();
         assert!(other.to_string().contains("another cluster"), "{other}");
         cluster.nodes[&1].peers.ping(1, 2, CLUSTER).await.unwrap();
@@ -190,20 +190,20 @@ fn a_stranger_is_refused() {
 #[test]
 fn a_node_without_a_secret_has_no_peers() {
     run(async {
-        let book = Book::default();
-        let alone = Home::new(1, &book, &Setup { secret: None, ..Setup::default() }).start().await;
+        let book = TestAddressBook::default();
+        let alone = NodeConfig::new(1, &book, &Setup { secret: None, ..Setup::default() }).start().await;
         alone.group.initialize(BTreeSet::from([1])).await.unwrap();
-        alone.standing("leads", |standing| standing.is_ready).await;
+        alone.wait_for_state("leads", |state| state.is_ready).await;
         for secret in [None, Secret::new("anything")] {
-            let other = Home::new(2, &book, &Setup { secret, ..Setup::default() }).world();
-            let refusal = other.peers.ping(2, 1, CLUSTER).await.unwrap_err();
-            assert!(refusal.to_string().contains("Unauthenticated"), "{refusal}");
+            let other = NodeConfig::new(2, &book, &Setup { secret, ..Setup::default() }).env();
+            let error = other.peers.ping(2, 1, CLUSTER).await.unwrap_err();
+            assert!(error.to_string().contains("Unauthenticated"), "{error}");
         }
     });
 }
 
 #[test]
-fn a_node_that_moved_is_found_again() {
+fn node_with_new_address_is_reconnected() {
     run(async {
         let mut cluster = Cluster::start(3, Setup::default()).await;
         cluster.write("before").await;
@@ -220,29 +220,29 @@ fn a_node_that_moved_is_found_again() {
 }
 
 #[test]
-fn members_come_and_go() {
+fn members_can_be_added_and_removed() {
     run(async {
         let mut cluster = Cluster::start(1, Setup::default()).await;
         cluster.write_many("a", 10).await;
         for id in [2, 3] {
-            let home = Home::new(id, &cluster.book, &Setup::default());
-            cluster.homes.insert(id, home);
+            let home = NodeConfig::new(id, &cluster.book, &Setup::default());
+            cluster.configs.insert(id, home);
             cluster.restart(id).await;
             cluster.nodes[&1].group.add_learner(id).await.unwrap();
         }
-        let learner = cluster.nodes[&2].standing("follows node 1", |s| s.leader == Some(1)).await;
+        let learner = cluster.nodes[&2].wait_for_state("follows node 1", |s| s.leader == Some(1)).await;
         assert_eq!(learner.role, Role::Learner);
         let three = BTreeSet::from([1, 2, 3]);
         cluster.nodes[&1].group.change_voters(three.clone(), true).await.unwrap();
         cluster.write("three").await;
-        cluster.nodes[&3].standing("votes", |s| s.voters == three).await;
+        cluster.nodes[&3].wait_for_state("votes", |s| s.voters == three).await;
 
         // The leader is removed, and another node is elected.
         let two = BTreeSet::from([2, 3]);
         cluster.nodes[&1].group.change_voters(two.clone(), false).await.unwrap();
-        let heir = cluster.nodes[&2]
-            .standing("sees a new leader", |s| s.leader.is_some_and(|leader| leader != 1));
-        assert_eq!(heir.await.voters, two);
+        let successor = cluster.nodes[&2]
+            .wait_for_state("sees a new leader", |s| s.leader.is_some_and(|leader| leader != 1));
+        assert_eq!(successor.await.voters, two);
         assert!(!cluster.nodes[&1].group.can_read(Instant::now()));
         cluster.kill(1).await;
         cluster.write("two").await;
@@ -251,18 +251,18 @@ fn members_come_and_go() {
 }
 
 #[test]
-fn leadership_is_handed_over_without_losing_a_write() {
+fn leadership_transfer_loses_no_write() {
     run(async {
         let cluster = Cluster::start(3, Setup::default()).await;
         cluster.write("before").await;
         let old = cluster.leader().await;
-        let heir = 1 + old.id % 3;
+        let successor = 1 + old.id % 3;
         let refused = old.group.transfer_leader(old.id).await;
         assert!(matches!(refused, Err(GroupError::Refused(_))), "{refused:?}");
-        old.group.transfer_leader(heir).await.unwrap();
+        old.group.transfer_leader(successor).await.unwrap();
         assert!(!old.group.can_read(Instant::now()));
-        assert_eq!(old.group.leader(), Some(heir));
-        let refused = old.group.transfer_leader(heir).await;
+        assert_eq!(old.group.leader(), Some(successor));
+        let refused = old.group.transfer_leader(successor).await;
         assert!(matches!(refused, Err(GroupError::NotLeader(_))), "{refused:?}");
         cluster.write("after").await;
         cluster.agrees_on(2).await;
@@ -270,14 +270,14 @@ fn leadership_is_handed_over_without_losing_a_write() {
 }
 
 #[test]
-fn a_node_whose_disk_fails_stops_and_another_leads() {
+fn leader_with_failed_disk_stops_and_is_replaced() {
     for fault in [Fault::Io, Fault::NoSpace] {
         run(async move {
             let cluster = Cluster::start(3, Setup::default()).await;
             cluster.write("before").await;
             let old = cluster.leader().await;
             assert!(old.group.can_read(Instant::now()));
-            let home = &cluster.homes[&old.id];
+            let home = &cluster.configs[&old.id];
             match fault {
                 Fault::Io => home.disk.fail_syncs(fault, u32::MAX),
                 Fault::NoSpace => home.disk.fail_writes(fault, u32::MAX),
@@ -285,17 +285,17 @@ fn a_node_whose_disk_fails_stops_and_another_leads() {
             let outcome = old.propose("lost or not").await;
             assert!(!old.group.can_read(Instant::now()));
             assert_eq!(outcome, Err(Outcome::Unknown));
-            let standing = old.standing("has failed", |s| s.fault.is_some()).await;
-            assert_eq!(standing.role, Role::Stopped);
+            let state = old.wait_for_state("has failed", |s| s.fault.is_some()).await;
+            assert_eq!(state.role, Role::Stopped);
             assert!(!old.group.is_leader());
 
             let id = old.id;
             let next = 1 + id % 3;
-            let heir = cluster.nodes[&next]
-                .standing("sees a new leader", |s| s.leader.is_some_and(|leader| leader != id));
-            let heir = heir.await.leader.unwrap();
-            cluster.nodes[&heir].standing("is ready", |s| s.is_ready).await;
-            cluster.nodes[&heir].propose("after").await.unwrap();
+            let successor = cluster.nodes[&next]
+                .wait_for_state("sees a new leader", |s| s.leader.is_some_and(|leader| leader != id));
+            let successor = successor.await.leader.unwrap();
+            cluster.nodes[&successor].wait_for_state("is ready", |s| s.is_ready).await;
+            cluster.nodes[&successor].propose("after").await.unwrap();
         });
     }
 }
@@ -315,14 +315,14 @@ fn durability_can_be_changed_while_writing() {
 }
 
 #[test]
-fn a_group_that_has_left_the_bus_is_not_found_and_may_come_back() {
+fn stopped_group_is_unregistered_and_can_restart() {
     run(async {
         let mut cluster = Cluster::start(3, Setup::default()).await;
         let follower = 1 + cluster.leader().await.id % 3;
         let node = &cluster.nodes[&follower];
         node.group.shutdown().await;
-        let standing = node.standing("has stopped", |s| s.role == Role::Stopped).await;
-        assert_eq!((standing.leader, standing.fault), (None, None));
+        let state = node.wait_for_state("has stopped", |s| s.role == Role::Stopped).await;
+        assert_eq!((state.leader, state.fault), (None, None));
         assert_eq!(format!("{:?}", node.registry), "{}");
         assert_eq!(node.propose("x").await, Err(Outcome::NotAppended { leader: None }));
         cluster.kill(follower).await;

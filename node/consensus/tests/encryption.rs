@@ -11,7 +11,7 @@ use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll};
 
 use cluster::Cluster;
-use common::{CLUSTER, Home, Ledger, Setup, run};
+use common::{CLUSTER, NodeConfig, RecordingMachine, Setup, run};
 use quoris_consensus::{Encryption, Secret, Tcp, Transport};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, ReadBuf};
 use tokio::net::{TcpListener, TcpStream};
@@ -25,7 +25,7 @@ struct Tapped(Arc<Mutex<Vec<u8>>>);
 struct TappedStream(TcpStream, Tapped);
 
 impl Tapped {
-    fn heard(&self, text: &str) -> bool {
+    fn contains(&self, text: &str) -> bool {
         let bytes = self.0.lock().unwrap();
         bytes.windows(text.len()).any(|window| window == text.as_bytes())
     }
@@ -84,13 +84,13 @@ async fn tap(cluster: &mut Cluster, id: u64) -> Tapped {
     cluster.kill(id).await;
     let listener = tapped.bind(([127, 0, 0, 1], 0).into()).await.unwrap();
     cluster.book.0.lock().unwrap().insert(id, listener.0.local_addr().unwrap());
-    let node = cluster.homes[&id].start_over(&tapped, listener, Ledger::default()).await;
+    let node = cluster.configs[&id].start_over(&tapped, listener, RecordingMachine::default()).await;
     cluster.nodes.insert(id, node);
     tapped
 }
 
 #[test]
-fn entries_are_readable_on_the_way_only_without_tls() {
+fn entries_are_readable_on_the_wire_only_without_tls() {
     for encryption in [Encryption::Off, Encryption::On, Encryption::Required] {
         run(async move {
             let mut cluster = Cluster::start(3, Setup { encryption, ..Setup::default() }).await;
@@ -100,14 +100,14 @@ fn entries_are_readable_on_the_way_only_without_tls() {
             }
             cluster.write(SENTENCE).await;
             cluster.agrees_on(1).await;
-            let was_heard = taps.iter().any(|tap| tap.heard(SENTENCE));
-            assert_eq!(was_heard, encryption == Encryption::Off, "{encryption:?}");
+            let was_readable = taps.iter().any(|tap| tap.contains(SENTENCE));
+            assert_eq!(was_readable, encryption == Encryption::Off, "{encryption:?}");
         });
     }
 }
 
 #[test]
-fn nodes_are_changed_one_after_the_other_while_they_run() {
+fn encryption_mode_can_be_changed_node_by_node() {
     run(async {
         let cluster = Cluster::start(3, Setup::default()).await;
         let steps = [Encryption::On, Encryption::Required, Encryption::On, Encryption::Off];
@@ -124,22 +124,22 @@ fn nodes_are_changed_one_after_the_other_while_they_run() {
 }
 
 #[test]
-fn whoever_does_not_know_the_secret_is_not_even_heard() {
+fn peer_without_the_secret_fails_the_handshake() {
     run(async {
         let setup = Setup { encryption: Encryption::Required, ..Setup::default() };
         let cluster = Cluster::start(3, setup.clone()).await;
         for secret in [Secret::new("wrong-horse"), None] {
-            let stranger = Home::new(9, &cluster.book, &Setup { secret, ..setup.clone() });
-            stranger.world().peers.ping(9, 1, CLUSTER).await.unwrap_err();
+            let outsider = NodeConfig::new(9, &cluster.book, &Setup { secret, ..setup.clone() });
+            outsider.env().peers.ping(9, 1, CLUSTER).await.unwrap_err();
         }
         let address = cluster.book.0.lock().unwrap()[&1];
         // Both an HTTP/2 preface and a bogus TLS record are rejected.
-        for words in [&b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"[..], &[0x16; 100]] {
-            let mut stranger = TcpStream::connect(address).await.unwrap();
-            stranger.write_all(words).await.unwrap();
+        for bytes in [&b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"[..], &[0x16; 100]] {
+            let mut outsider = TcpStream::connect(address).await.unwrap();
+            outsider.write_all(bytes).await.unwrap();
             let mut answer = Vec::new();
             // The connection may be reset during the read.
-            let _ = stranger.read_to_end(&mut answer).await;
+            let _ = outsider.read_to_end(&mut answer).await;
             assert!(answer.len() < 20, "an alert at most: {answer:?}");
         }
         cluster.nodes[&1].peers.ping(1, 2, CLUSTER).await.unwrap();

@@ -10,7 +10,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use cluster::Cluster;
-use common::{Book, CLUSTER, Home, Ledger, SECRET, Setup, run};
+use common::{TestAddressBook, CLUSTER, NodeConfig, RecordingMachine, SECRET, Setup, run};
 use quoris_consensus::{GroupHandle, GroupStatus, NotLeader, Outcome, RaftId, Timing};
 use quoris_proto::raft as wire;
 use quoris_proto::raft::raft_client::RaftClient;
@@ -25,13 +25,13 @@ struct Candidate {
 }
 
 impl Candidate {
-    async fn towards(book: &Book, to: RaftId) -> Self {
+    async fn connect(book: &TestAddressBook, to: RaftId) -> Self {
         let address = book.0.lock().unwrap()[&to];
         let endpoint = Endpoint::from_shared(format!("http://{address}")).unwrap();
         Self { client: RaftClient::new(endpoint.connect().await.unwrap()), to }
     }
 
-    fn ballot(
+    fn vote_request(
         &self,
         term: u64,
         status: &GroupStatus,
@@ -60,8 +60,8 @@ impl Candidate {
         status: &GroupStatus,
         transfer: bool,
     ) -> Result<wire::VoteReply, Status> {
-        let ballot = self.ballot(term, status, transfer);
-        Ok(self.client.vote(ballot).await?.into_inner())
+        let request = self.vote_request(term, status, transfer);
+        Ok(self.client.vote(request).await?.into_inner())
     }
 }
 
@@ -71,7 +71,7 @@ fn slow() -> Setup {
 }
 
 #[test]
-fn a_restarted_node_elects_nobody_while_an_old_promise_may_last() {
+fn restarted_node_does_not_vote_while_its_lease_may_be_valid() {
     run(async {
         let mut cluster = Cluster::start(3, slow()).await;
         cluster.write("x").await;
@@ -79,24 +79,24 @@ fn a_restarted_node_elects_nobody_while_an_old_promise_may_last() {
         let follower = 1 + leader % 3;
         cluster.nodes[&follower].applied(1).await;
         let status = cluster.nodes[&follower].group.status();
-        let term = status.standing.term;
+        let term = status.raft_state.term;
         // With all nodes down, no leader renews the promise.
         for id in 1..=3 {
             cluster.kill(id).await;
         }
         let started = Instant::now();
         cluster.restart(follower).await;
-        let mut candidate = Candidate::towards(&cluster.book, follower).await;
-        let refusal = candidate.vote(term + 10, &status, false).await.unwrap_err();
-        assert_eq!(refusal.code(), Code::Unavailable);
-        let pre_vote = candidate.ballot(term + 10, &status, false);
-        let refusal = candidate.client.pre_vote(pre_vote).await.unwrap_err();
-        assert_eq!(refusal.code(), Code::Unavailable);
+        let mut candidate = Candidate::connect(&cluster.book, follower).await;
+        let error = candidate.vote(term + 10, &status, false).await.unwrap_err();
+        assert_eq!(error.code(), Code::Unavailable);
+        let pre_vote = candidate.vote_request(term + 10, &status, false);
+        let error = candidate.client.pre_vote(pre_vote).await.unwrap_err();
+        assert_eq!(error.code(), Code::Unavailable);
 
         let reply = loop {
             match candidate.vote(term + 10, &status, false).await {
                 Ok(reply) => break reply,
-                Err(refusal) => assert_eq!(refusal.code(), Code::Unavailable),
+                Err(error) => assert_eq!(error.code(), Code::Unavailable),
             }
         };
         assert!(started.elapsed() >= slow().timing.election_max);
@@ -105,7 +105,7 @@ fn a_restarted_node_elects_nobody_while_an_old_promise_may_last() {
 }
 
 #[test]
-fn a_restarted_node_helps_an_election_that_the_leader_asked_for() {
+fn restarted_node_votes_in_a_leadership_transfer() {
     run(async {
         let mut cluster = Cluster::start(3, slow()).await;
         cluster.write("x").await;
@@ -116,14 +116,14 @@ fn a_restarted_node_helps_an_election_that_the_leader_asked_for() {
             cluster.kill(id).await;
         }
         cluster.restart(follower).await;
-        let mut candidate = Candidate::towards(&cluster.book, follower).await;
-        let reply = candidate.vote(status.standing.term + 10, &status, true).await.unwrap();
+        let mut candidate = Candidate::connect(&cluster.book, follower).await;
+        let reply = candidate.vote(status.raft_state.term + 10, &status, true).await.unwrap();
         assert!(reply.granted);
     });
 }
 
 #[test]
-fn a_follower_keeps_its_promise_while_the_leader_lives() {
+fn follower_rejects_votes_while_the_leader_is_alive() {
     run(async {
         let cluster = Cluster::start(3, Setup::default()).await;
         cluster.write("x").await;
@@ -131,8 +131,8 @@ fn a_follower_keeps_its_promise_while_the_leader_lives() {
         let follower = &cluster.nodes[&(1 + leader.id % 3)];
         follower.applied(1).await;
         let status = follower.group.status();
-        let term = status.standing.term;
-        let mut candidate = Candidate::towards(&cluster.book, follower.id).await;
+        let term = status.raft_state.term;
+        let mut candidate = Candidate::connect(&cluster.book, follower.id).await;
         let reply = candidate.vote(term + 10, &status, false).await.unwrap();
         assert!(!reply.granted);
         assert!(leader.group.is_leader());
@@ -142,16 +142,16 @@ fn a_follower_keeps_its_promise_while_the_leader_lives() {
 }
 
 #[test]
-fn a_transfer_ends_the_lease_before_anybody_is_told() {
+fn transfer_revokes_the_lease_before_notifying_followers() {
     run(async {
         let cluster = Cluster::start(3, slow()).await;
         cluster.write("x").await;
         let old = cluster.leader().await;
         let now = Instant::now();
         assert!(old.group.can_read(now));
-        let heir = 1 + old.id % 3;
+        let target = 1 + old.id % 3;
         let term = old.group.term();
-        let mut transfer = Box::pin(old.group.transfer_leader(heir));
+        let mut transfer = Box::pin(old.group.transfer_leader(target));
         loop {
             // No other task runs during this poll, so no follower can have been notified yet.
             assert!(futures::poll!(&mut transfer).is_pending());
@@ -159,24 +159,24 @@ fn a_transfer_ends_the_lease_before_anybody_is_told() {
                 break;
             }
             tokio::time::sleep(Duration::from_millis(1)).await;
-            assert_eq!(cluster.nodes[&heir].group.term(), term, "the target was notified too early");
+            assert_eq!(cluster.nodes[&target].group.term(), term, "the target was notified too early");
         }
         assert!(!old.group.can_read(now), "the lease is also invalid for earlier requests");
         transfer.await.unwrap();
         assert!(!old.group.can_read(now));
-        let heir = &cluster.nodes[&heir];
-        heir.standing("is ready", |standing| standing.is_ready).await;
-        heir.group.renew_lease().await.unwrap();
-        assert!(heir.group.can_read(Instant::now()));
-        assert_eq!(old.group.renew_lease().await, Err(NotLeader { leader: Some(heir.id) }));
+        let target = &cluster.nodes[&target];
+        target.wait_for_state("is ready", |state| state.is_ready).await;
+        target.group.renew_lease().await.unwrap();
+        assert!(target.group.can_read(Instant::now()));
+        assert_eq!(old.group.renew_lease().await, Err(NotLeader { leader: Some(target.id) }));
     });
 }
 
 #[test]
-fn a_fresh_leader_answers_nothing_before_its_own_entry_has_been_applied() {
+fn new_leader_serves_no_reads_before_applying_its_own_entry() {
     run(async {
-        let book = Book::default();
-        let home = Home::new(1, &book, &Setup::default());
+        let book = TestAddressBook::default();
+        let home = NodeConfig::new(1, &book, &Setup::default());
         let handle: Rc<RefCell<Option<GroupHandle>>> = Rc::default();
         let seen: Rc<RefCell<Vec<(u64, bool, bool)>>> = Rc::default();
         let ledger = {
@@ -187,14 +187,14 @@ fn a_fresh_leader_answers_nothing_before_its_own_entry_has_been_applied() {
                 let can_read = group.can_read(Instant::now());
                 seen.borrow_mut().push((position.term, group.is_leader(), can_read));
             };
-            let mut ledger = Ledger::default();
+            let mut ledger = RecordingMachine::default();
             ledger.on_skip = Some(Box::new(on_skip));
             ledger
         };
         let node = home.start_with(ledger).await;
         *handle.borrow_mut() = Some(node.group.clone());
         node.group.initialize(BTreeSet::from([1])).await.unwrap();
-        let ready = node.standing("is ready", |standing| standing.is_ready).await;
+        let ready = node.wait_for_state("is ready", |state| state.is_ready).await;
         assert!(node.group.can_read(Instant::now()));
         assert!(!seen.borrow().is_empty());
         for (term, leads, can_read) in seen.borrow().iter() {
@@ -213,9 +213,9 @@ fn a_leader_that_votes_for_another_has_no_lease() {
         let now = Instant::now();
         assert!(leader.group.can_read(now));
         let status = leader.group.status();
-        let mut candidate = Candidate::towards(&cluster.book, leader.id).await;
+        let mut candidate = Candidate::connect(&cluster.book, leader.id).await;
         // Only a vote request for a leadership transfer is granted.
-        let term = status.standing.term;
+        let term = status.raft_state.term;
         let reply = candidate.vote(term + 10, &status, false).await.unwrap();
         assert!(!reply.granted);
         assert!(leader.group.can_read(now));
@@ -227,7 +227,7 @@ fn a_leader_that_votes_for_another_has_no_lease() {
 }
 
 #[test]
-fn a_leader_without_followers_stops_answering_and_refuses_writes_unharmed() {
+fn isolated_leader_stops_reads_and_rejects_writes_before_append() {
     run(async {
         let mut cluster = Cluster::start(3, Setup::default()).await;
         cluster.write("x").await;
@@ -249,7 +249,7 @@ fn a_leader_without_followers_stops_answering_and_refuses_writes_unharmed() {
 }
 
 #[test]
-fn a_large_proposal_without_a_majority_holds_nobody_up() {
+fn large_proposal_without_quorum_does_not_block_later_ones() {
     run(async {
         let mut cluster = Cluster::start(3, Setup::default()).await;
         cluster.write("x").await;
@@ -266,7 +266,7 @@ fn a_large_proposal_without_a_majority_holds_nobody_up() {
 }
 
 #[test]
-fn a_write_waits_for_followers_that_were_silent_for_a_moment() {
+fn write_waits_for_briefly_unreachable_followers() {
     run(async {
         let mut cluster = Cluster::start(3, slow()).await;
         cluster.write("x").await;
@@ -297,7 +297,7 @@ fn a_proposal_to_a_follower_names_the_leader() {
         let cluster = Cluster::start(3, Setup::default()).await;
         let leader = cluster.leader().await.id;
         let follower = &cluster.nodes[&(1 + leader % 3)];
-        follower.standing("knows the leader", |standing| standing.leader == Some(leader)).await;
+        follower.wait_for_state("knows the leader", |state| state.leader == Some(leader)).await;
         let outcome = follower.propose("x").await;
         assert_eq!(outcome, Err(Outcome::NotAppended { leader: Some(leader) }));
         assert_eq!(follower.group.renew_lease().await, Err(NotLeader { leader: Some(leader) }));

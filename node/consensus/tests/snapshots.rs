@@ -11,17 +11,17 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use cluster::Cluster;
-use common::{Book, Home, Ledger, Node, Setup, run};
+use common::{TestAddressBook, NodeConfig, RecordingMachine, Node, Setup, run};
 use quoris_consensus::{GroupError, GroupHandle};
 use quoris_storage::disk::Fault;
 use quoris_storage::{OpenMode, read_file};
 
 /// Starts a single-node group and waits until the node leads.
-async fn alone(kept: u64) -> (Home, Node) {
-    let home = Home::new(1, &Book::default(), &Setup { kept, ..Setup::default() });
+async fn start_single_node(kept: u64) -> (NodeConfig, Node) {
+    let home = NodeConfig::new(1, &TestAddressBook::default(), &Setup { kept, ..Setup::default() });
     let node = home.start().await;
     node.group.initialize(BTreeSet::from([1])).await.unwrap();
-    node.standing("leads", |standing| standing.is_ready).await;
+    node.wait_for_state("leads", |standing| standing.is_ready).await;
     (home, node)
 }
 
@@ -37,8 +37,8 @@ async fn save(node: &Node, kept: u64) {
 }
 
 /// Creates a stopped node with two snapshots, one entry before each and one after both.
-async fn with_two_snapshots(kept: u64) -> Home {
-    let (home, node) = alone(kept).await;
+async fn with_two_snapshots(kept: u64) -> NodeConfig {
+    let (home, node) = start_single_node(kept).await;
     for entry in ["one", "two"] {
         node.propose(entry).await.unwrap();
         save(&node, kept).await;
@@ -48,14 +48,14 @@ async fn with_two_snapshots(kept: u64) -> Home {
     home
 }
 
-fn files(home: &Home) -> Vec<PathBuf> {
+fn files(home: &NodeConfig) -> Vec<PathBuf> {
     let dir = Path::new("snapshots");
     let names = home.disk.mount().list(dir).unwrap();
     names.iter().map(|name| dir.join(name)).collect()
 }
 
 /// Flips a bit of the state in the newest snapshot.
-fn damage(home: &Home) -> PathBuf {
+fn damage(home: &NodeConfig) -> PathBuf {
     let newest = files(home).pop().unwrap();
     let file = home.disk.mount().open(&newest, OpenMode::Read).unwrap();
     home.disk.corrupt(&newest, file.len().unwrap() - 10, 1).unwrap();
@@ -63,32 +63,32 @@ fn damage(home: &Home) -> PathBuf {
 }
 
 #[test]
-fn a_damaged_snapshot_gives_way_to_the_one_before_if_the_log_reaches_back() {
+fn corrupt_snapshot_falls_back_to_previous_if_log_reaches_back() {
     run(async {
         let home = with_two_snapshots(u64::MAX).await;
         let damaged = damage(&home);
         let node = home.start().await;
         node.applied(3).await;
-        assert_eq!(node.ledger.borrow().entries, ["one", "two", "three"]);
+        assert_eq!(node.machine.borrow().entries, ["one", "two", "three"]);
         assert!(!files(&home).contains(&damaged));
         assert!(files(&home).contains(&damaged.with_extension("rdb.damaged")));
     });
 }
 
 #[test]
-fn a_log_that_does_not_reach_back_is_not_started_from() {
+fn startup_fails_if_log_does_not_reach_previous_snapshot() {
     run(async {
         let home = with_two_snapshots(0).await;
         let damaged = damage(&home);
         let before = files(&home);
         // Trying again changes nothing.
         for _ in 0..2 {
-            let ledger = Rc::new(RefCell::new(Ledger::default()));
+            let ledger = Rc::new(RefCell::new(RecordingMachine::default()));
             let outcomes = Arc::new(|_, _| {});
-            let started = GroupHandle::start(home.options(), ledger, outcomes, &home.world()).await;
-            let Err(GroupError::Gap(problem)) = started else { panic!("the group must not start") };
-            assert!(problem.starts_with(&damaged.display().to_string()), "{problem}");
-            assert!(problem.contains("does not reach back"), "{problem}");
+            let started = GroupHandle::start(home.options(), ledger, outcomes, &home.env()).await;
+            let Err(GroupError::Gap(error)) = started else { panic!("the group must not start") };
+            assert!(error.starts_with(&damaged.display().to_string()), "{error}");
+            assert!(error.contains("does not reach back"), "{error}");
             assert_eq!(files(&home), before);
         }
         // Flipping the bit again repairs the file, and the node starts.
@@ -98,7 +98,7 @@ fn a_log_that_does_not_reach_back_is_not_started_from() {
 }
 
 #[test]
-fn a_snapshot_of_another_node_brings_a_damaged_one_back() {
+fn snapshot_copied_from_a_peer_replaces_a_corrupt_one() {
     run(async {
         let mut cluster = Cluster::start(3, Setup::default()).await;
         cluster.write("one").await;
@@ -106,15 +106,15 @@ fn a_snapshot_of_another_node_brings_a_damaged_one_back() {
         let follower = 1 + cluster.leader().await.id % 3;
         save(&cluster.nodes[&follower], 0).await;
         cluster.kill(follower).await;
-        damage(&cluster.homes[&follower]);
+        damage(&cluster.configs[&follower]);
 
         cluster.write("two").await;
         let helper = cluster.leader().await;
         save(helper, 1).await;
-        let helper = &cluster.homes[&helper.id];
+        let helper = &cluster.configs[&helper.id];
         let newest = files(helper).pop().unwrap();
         let bytes = read_file(&*helper.disk.mount(), &newest).unwrap();
-        let disk = cluster.homes[&follower].disk.mount();
+        let disk = cluster.configs[&follower].disk.mount();
         let copy = disk.open(&newest, OpenMode::CreateNew).unwrap();
         copy.write_all_at(&bytes, 0).unwrap();
 
@@ -125,21 +125,21 @@ fn a_snapshot_of_another_node_brings_a_damaged_one_back() {
 }
 
 #[test]
-fn a_full_disk_costs_a_snapshot_and_nothing_else() {
+fn full_disk_fails_only_the_snapshot() {
     run(async {
-        let (home, node) = alone(0).await;
+        let (home, node) = start_single_node(0).await;
         node.propose("one").await.unwrap();
         home.disk.fail_writes(Fault::NoSpace, 1);
         node.group.trigger_snapshot().await.unwrap();
-        while node.group.saving().failures == 0 {
+        while node.group.snapshot_status().failures == 0 {
             tokio::task::yield_now().await;
         }
-        assert!(node.group.saving().is_failing);
+        assert!(node.group.snapshot_status().is_failing);
         assert_eq!(files(&home), Vec::<PathBuf>::new(), "the partial file must be removed");
         node.propose("two").await.unwrap();
         // An explicit request skips the retry backoff.
         save(&node, 0).await;
-        assert!(!node.group.saving().is_failing);
+        assert!(!node.group.snapshot_status().is_failing);
         node.kill(&home).await;
         home.start().await.applied(2).await;
     });

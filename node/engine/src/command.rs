@@ -12,7 +12,7 @@ use quoris_resp::{Span, Writer};
 use crate::context::{ReadCx, WriteCx};
 use crate::error::{CommandError, Result};
 use crate::slot::Slot;
-use crate::spec::{Begin, Categories, Find, Flags, Group, KeyAccess, Spec};
+use crate::spec::{BeginSearch, Categories, FindKeys, Flags, Group, KeyAccess, Spec};
 
 /// Handler of a read-only command.
 pub type ReadHandler = fn(&ReadCx<'_>, Args<'_>, &mut Writer<'_>) -> Result;
@@ -52,15 +52,15 @@ impl Command {
     pub fn find_key(
         &self,
         args: &Args<'_>,
-        mut is_meant: impl FnMut(usize, KeyAccess) -> bool,
+        mut predicate: impl FnMut(usize, KeyAccess) -> bool,
     ) -> Option<usize> {
         for spec in self.spec.key_specs.iter().flatten() {
             if spec.access == KeyAccess::NOT_KEY {
                 continue;
             }
-            let access = self.access_by(spec.access, args);
-            if let (Begin::Index(at), Find::Range { last: 0, .. }) = (spec.begin, spec.find) {
-                if at < args.len() && is_meant(at, access) {
+            let access = self.effective_access(spec.access, args);
+            if let (BeginSearch::Index(at), FindKeys::Range { last: 0, .. }) = (spec.begin, spec.find) {
+                if at < args.len() && predicate(at, access) {
                     return Some(at);
                 }
                 continue;
@@ -68,7 +68,7 @@ impl Command {
             let mut words = Vec::new();
             // Malformed arguments are left for the handler to reject with its own error.
             let _ = spec.find_in(args.len(), |word| args.get(word), &mut words);
-            let found = words.into_iter().find(|at| is_meant(*at, access));
+            let found = words.into_iter().find(|at| predicate(*at, access));
             if found.is_some() {
                 return found;
             }
@@ -78,14 +78,14 @@ impl Command {
 
     /// Narrows the `declared` access to a key, which covers every form of the command, to the
     /// access that these arguments need. For example, `SET` without `GET` does not read the key.
-    pub fn access_by(&self, stated: KeyAccess, args: &Args<'_>) -> KeyAccess {
+    pub fn effective_access(&self, declared: KeyAccess, args: &Args<'_>) -> KeyAccess {
         let has = |word: &[u8]| args.from(2).any(|option| option.eq_ignore_ascii_case(word));
         match self.spec.name {
             "set" if !args.from(3).any(|option| option.eq_ignore_ascii_case(b"get")) => {
                 KeyAccess::OVERWRITE
             }
             "bitfield" if !has(b"set") && !has(b"incrby") => KeyAccess::READ,
-            _ => stated.or_default(self.writes()),
+            _ => declared.or_default(self.writes()),
         }
     }
 
@@ -130,14 +130,14 @@ impl Command {
 pub struct Args<'a> {
     bytes: &'a [u8],
     spans: &'a [Span],
-    prepared: Option<Prepared>,
+    prepared: Option<PreparedKey>,
 }
 
 /// Slot and hash of a key, computed at parse time for prefetching and reused during execution.
 #[derive(Clone, Copy, Debug)]
-pub struct Prepared {
+pub struct PreparedKey {
     /// Index of the key among the arguments.
-    pub word: u32,
+    pub arg_index: u32,
     pub slot: Slot,
     /// Hash of the key under the engine's seed.
     pub hash: u64,
@@ -151,19 +151,19 @@ impl<'a> Args<'a> {
 
     /// Attaches the precomputed slot and hash of one key.
     #[must_use]
-    pub fn prepared(mut self, prepared: Option<Prepared>) -> Self {
+    pub fn with_prepared_key(mut self, prepared: Option<PreparedKey>) -> Self {
         self.prepared = prepared;
         self
     }
 
     #[inline]
-    pub(crate) fn ready(&self) -> Option<Prepared> {
+    pub(crate) fn prepared_key(&self) -> Option<PreparedKey> {
         self.prepared
     }
 
     /// Returns the precomputed slot and hash if `bytes` is the very slice they were computed for.
-    pub(crate) fn prepared_for(&self, bytes: &[u8]) -> Option<Prepared> {
-        self.prepared.filter(|ready| core::ptr::eq(self.get(ready.word as usize), bytes))
+    pub(crate) fn prepared_for(&self, bytes: &[u8]) -> Option<PreparedKey> {
+        self.prepared.filter(|ready| core::ptr::eq(self.get(ready.arg_index as usize), bytes))
     }
 
     /// Returns the number of arguments, including the command name.
@@ -203,7 +203,7 @@ impl<'a> Args<'a> {
 
     /// Returns the nested request whose command name is argument `index`.
     #[must_use]
-    pub fn behind(&self, index: usize) -> Args<'a> {
+    pub fn subrequest(&self, index: usize) -> Args<'a> {
         Args { bytes: self.bytes, spans: &self.spans[index..], prepared: None }
     }
 
@@ -214,9 +214,9 @@ impl<'a> Args<'a> {
     }
 
     /// Iterates over the arguments in `indexes`. Panics if the range is out of bounds.
-    pub fn within(&self, places: Range<usize>) -> impl ExactSizeIterator<Item = &'a [u8]> + Clone {
+    pub fn range(&self, indexes: Range<usize>) -> impl ExactSizeIterator<Item = &'a [u8]> + Clone {
         let bytes = self.bytes;
-        self.spans[places].iter().map(move |span| span.of(bytes))
+        self.spans[indexes].iter().map(move |span| span.of(bytes))
     }
 }
 
@@ -238,28 +238,28 @@ pub struct CommandTable {
     commands: Vec<&'static Command>,
     /// Open-addressing table keyed by the first 16 bytes of the lowercase name. The value is the
     /// command ID plus one, or 0 for an empty bucket.
-    places: Vec<(u128, u16)>,
+    buckets: Vec<(u128, u16)>,
 }
 
 impl CommandTable {
     pub fn new(families: &[&'static [Command]]) -> Self {
-        Self::of(families.iter().copied().flatten())
+        Self::from_commands(families.iter().copied().flatten())
     }
 
     /// Creates a table that assigns IDs in iteration order.
-    pub fn of(commands: impl IntoIterator<Item = &'static Command>) -> Self {
+    pub fn from_commands(commands: impl IntoIterator<Item = &'static Command>) -> Self {
         let commands: Vec<&'static Command> = commands.into_iter().collect();
         let mut table = CommandTable {
-            places: vec![(0, 0); (commands.len() * 4).next_power_of_two()],
+            buckets: vec![(0, 0); (commands.len() * 4).next_power_of_two()],
             commands,
         };
         for id in 0..table.commands.len() {
             let packed = pack(table.commands[id].spec.name.as_bytes());
-            let mut place = table.place_of(packed);
-            while table.places[place].1 != 0 {
-                place = (place + 1) & (table.places.len() - 1);
+            let mut bucket = table.bucket_of(packed);
+            while table.buckets[bucket].1 != 0 {
+                bucket = (bucket + 1) & (table.buckets.len() - 1);
             }
-            table.places[place] = (packed, id as u16 + 1);
+            table.buckets[bucket] = (packed, id as u16 + 1);
         }
         table
     }
@@ -267,9 +267,9 @@ impl CommandTable {
     #[inline]
     pub fn find(&self, name: &[u8]) -> Option<(CommandId, &'static Command)> {
         let packed = pack(name);
-        let mut place = self.place_of(packed);
+        let mut bucket = self.bucket_of(packed);
         loop {
-            let (found, id) = self.places[place];
+            let (found, id) = self.buckets[bucket];
             if id == 0 {
                 return None;
             }
@@ -280,7 +280,7 @@ impl CommandTable {
             {
                 return Some((CommandId(id - 1), command));
             }
-            place = (place + 1) & (self.places.len() - 1);
+            bucket = (bucket + 1) & (self.buckets.len() - 1);
         }
     }
 
@@ -290,7 +290,7 @@ impl CommandTable {
     /// # Errors
     /// Returns Redis's error for an unknown command or subcommand, or a wrong number of arguments.
     pub fn check(&self, args: &Args<'_>) -> Result<(CommandId, &'static Command)> {
-        let Some((id, command)) = self.find(&args[0]) else { return Err(unknown(args)) };
+        let Some((id, command)) = self.find(&args[0]) else { return Err(unknown_command(args)) };
         let Run::Container(subcommands) = command.run else {
             if !command.spec.accepts(args.len()) {
                 return Err(CommandError::arity(command.spec.name));
@@ -330,15 +330,15 @@ impl CommandTable {
     }
 
     #[inline]
-    fn place_of(&self, packed: u128) -> usize {
+    fn bucket_of(&self, packed: u128) -> usize {
         let mixed = (packed as u64 ^ ((packed >> 64) as u64).rotate_left(29))
             .wrapping_mul(0x9e37_79b9_7f4a_7c15);
-        (mixed >> 32) as usize & (self.places.len() - 1)
+        (mixed >> 32) as usize & (self.buckets.len() - 1)
     }
 }
 
 /// Builds `ERR unknown command …`, quoting the first arguments as Redis does.
-fn unknown(args: &Args<'_>) -> CommandError {
+fn unknown_command(args: &Args<'_>) -> CommandError {
     let mut words = String::new();
     for word in args.from(1) {
         if words.len() >= 128 {

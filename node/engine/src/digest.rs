@@ -30,11 +30,11 @@ impl Engine {
                 sum = sum.wrapping_add(entry_digest(db, entry, &mut buffer));
             }
         }
-        conclude(sum, &self.digested_state())
+        finalize(sum, &self.digest_metadata())
     }
 
     /// Serializes the replicated state other than keys, as input to the digest.
-    pub(crate) fn digested_state(&self) -> Vec<u8> {
+    pub(crate) fn digest_metadata(&self) -> Vec<u8> {
         let mut state = self.last_stamp.now_ms.to_le_bytes().to_vec();
         self.scripting.save(&mut |name, value| {
             state.extend_from_slice(name.as_bytes());
@@ -45,7 +45,7 @@ impl Engine {
             state.extend_from_slice(source);
         }
         state.extend_from_slice(self.keyspace.slots().to_text().as_bytes());
-        if let Some(feed) = &self.feed {
+        if let Some(feed) = &self.replication_stream {
             state.extend_from_slice(feed.to_text().as_bytes());
         }
         for (name, value) in self.settings.fields() {
@@ -60,7 +60,7 @@ impl Engine {
         let mut buffer = Vec::new();
         let mut sum = 0_u128;
         for db in 0..self.keyspace.database_count() {
-            for entry in self.keyspace.database(db).all_of(slot) {
+            for entry in self.keyspace.database(db).slot_with_staged(slot) {
                 sum = sum.wrapping_add(entry_digest(db, entry, &mut buffer));
             }
         }
@@ -69,7 +69,7 @@ impl Engine {
 }
 
 /// Combines the sum of the entry digests with the remaining state.
-fn conclude(sum: u128, state: &[u8]) -> u128 {
+fn finalize(sum: u128, state: &[u8]) -> u128 {
     let mut hasher = SipHasher13::new();
     hasher.write(&sum.to_le_bytes());
     hasher.write(state);
@@ -88,7 +88,7 @@ pub(crate) fn entry_digest(db: u16, entry: &Entry, buffer: &mut Vec<u8>) -> u128
 
 /// Accumulates entry digests while their records are serialized, possibly in chunks.
 #[derive(Debug)]
-pub(crate) struct Summing {
+pub(crate) struct DigestAccumulator {
     /// The replicated state other than keys.
     state: Vec<u8>,
     sum: u128,
@@ -98,33 +98,33 @@ pub(crate) struct Summing {
     from: usize,
 }
 
-impl Summing {
+impl DigestAccumulator {
     pub(crate) fn new(state: Vec<u8>) -> Self {
-        Summing { state, sum: 0, hasher: SipHasher13::new(), from: 0 }
+        DigestAccumulator { state, sum: 0, hasher: SipHasher13::new(), from: 0 }
     }
 
     /// Starts a record at the current end of `buffer`.
-    pub(crate) fn open(&mut self, db: u16, buffer: &[u8]) {
+    pub(crate) fn begin_record(&mut self, db: u16, buffer: &[u8]) {
         self.hasher = SipHasher13::new();
         self.hasher.write(&db.to_le_bytes());
         self.from = buffer.len();
     }
 
     /// Finishes the record at the current end of `buffer`.
-    pub(crate) fn close(&mut self, buffer: &[u8]) {
+    pub(crate) fn end_record(&mut self, buffer: &[u8]) {
         self.hasher.write(&buffer[self.from..]);
         self.from = buffer.len();
         self.sum = self.sum.wrapping_add(self.hasher.finish128().as_u128());
     }
 
     /// Hashes the pending bytes. Must be called before `buffer` is cleared.
-    pub(crate) fn take(&mut self, buffer: &[u8]) {
+    pub(crate) fn flush(&mut self, buffer: &[u8]) {
         self.hasher.write(&buffer[self.from..]);
         self.from = 0;
     }
 
     /// Returns the digest of the whole state. Valid once every record has been written.
     pub(crate) fn digest(&self) -> u128 {
-        conclude(self.sum, &self.state)
+        finalize(self.sum, &self.state)
     }
 }

@@ -4,7 +4,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 
 use crate::keyspace::{Garbage, Key};
-use crate::propagation::{Notes, Told};
+use crate::propagation::{PropagationNotes, ReplicationBuffer};
 
 /// Selects the optional effects that the caller needs. The others are not collected.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -101,7 +101,7 @@ pub enum Effect {
     /// Replicas must compare their state digests as of this entry.
     Verify,
     /// The [`ReplicationStream`](crate::ReplicationStream) started or stopped.
-    Feed,
+    ReplicationStream,
     /// The set of served slots changed, and the keys of some slots may have been dropped. These
     /// keys are not reported individually: the caller must treat every watched or tracked key in a
     /// slot that is no longer served ([`SlotStates::serves`](crate::SlotStates::serves)) as
@@ -125,7 +125,7 @@ pub struct Effects {
     /// Removed values that are slow to free. The caller should drop them off the node thread.
     pub garbage: Vec<Garbage>,
     /// The entry's changes, encoded as commands for Redis replicas.
-    pub told: Told,
+    pub replication: ReplicationBuffer,
     /// The command at which a [replay](crate::REPLAY) stopped, and its error.
     pub replay_error: Option<String>,
     /// Bytes charged to the entry's budget; see [`crate::growth`].
@@ -138,22 +138,22 @@ pub struct Effects {
     pub(crate) script_memory_limit: Option<usize>,
     /// The new shard time, if the entry set the clock back.
     pub time_reset_ms: Option<u64>,
-    pub(crate) notes: Notes,
+    pub(crate) notes: PropagationNotes,
     /// The keys read by the last command, if it was a script.
     pub(crate) script_reads: Vec<Vec<u8>>,
     /// The last command would have blocked if blocking were allowed.
-    pub(crate) found_nothing: bool,
+    pub(crate) would_block: bool,
     /// The last command was a script that was aborted because it needs node-local information.
-    pub(crate) asks_node: bool,
+    pub(crate) needs_node_state: bool,
 }
 
 impl Effects {
     /// Starts a replication stream after this entry (`Some`) or stops it (`None`). Does nothing if
     /// the stream is already in that state.
-    pub(crate) fn turn_feed(&mut self, name: Option<String>) {
-        if name.is_some() != self.told.is_on() {
-            self.told.turn(name);
-            self.list.push(Effect::Feed);
+    pub(crate) fn switch_replication(&mut self, name: Option<String>) {
+        if name.is_some() != self.replication.is_enabled() {
+            self.replication.switch(name);
+            self.list.push(Effect::ReplicationStream);
         }
     }
 

@@ -9,23 +9,23 @@ use alloc::collections::BTreeMap;
 use alloc::rc::Rc;
 use alloc::vec::Vec;
 
-use crate::access::Catalogue;
-use crate::command::{Args, Command, CommandTable, Prepared, Run, find_subcommand};
+use crate::acl::CommandCatalog;
+use crate::command::{Args, Command, CommandTable, PreparedKey, Run, find_subcommand};
 use crate::commands::FAMILIES;
-use crate::context::{Lookups, ReadCx, WriteCx};
+use crate::context::{LookupStats, ReadCx, WriteCx};
 use crate::effects::{Effects, Interests};
 use crate::error::{CommandError, DB_OUT_OF_RANGE, REPLY_TOO_LARGE, Result, WRONG_TYPE};
-use crate::growth::{REPEATED_WORDS_MIN, check_repeated_sources};
-use crate::keyspace::{DefragPlace, Entry, Garbage, Key, KeyHasher, Keyspace, ValueRef};
-use crate::propagation::{self, Feed, Told};
+use crate::growth::{REPEATED_ARGS_MIN, check_repeated_sources};
+use crate::keyspace::{DefragCursor, Entry, Garbage, Key, KeyHasher, Keyspace, ValueRef};
+use crate::propagation::{self, ReplicationStream, ReplicationBuffer};
 use crate::rng::Rng;
-use crate::scripting::{Attendant, Caller, ReadsBecause, ScriptHost, Scripting};
+use crate::scripting::{ScriptHooks, Caller, ReadOnlyReason, ScriptHost, Scripting};
 use crate::settings::Settings;
 use crate::slots::Export;
-use crate::snapshot::Writing;
+use crate::snapshot::SnapshotWriter;
 use crate::spec::Group;
 use crate::version::VERSION;
-use crate::work::Work;
+use crate::work::WorkBudget;
 
 /// The nondeterministic inputs of a log entry. The leader chooses them, so every replica uses the
 /// same values.
@@ -57,11 +57,11 @@ pub struct Engine {
     pub(crate) charged_bytes: u64,
     pub(crate) scripting: Scripting,
     table: CommandTable,
-    pub(crate) lookups: Lookups,
+    pub(crate) lookups: LookupStats,
     /// The snapshot in progress.
-    pub(crate) writing: Option<Writing>,
+    pub(crate) snapshot_writer: Option<SnapshotWriter>,
     /// State of the replication stream for Redis replicas, if it is enabled.
-    pub(crate) feed: Option<Feed>,
+    pub(crate) replication_stream: Option<ReplicationStream>,
     /// Raft term of the entries being applied.
     term: u64,
     /// Outgoing slot migrations, by job ID.
@@ -78,9 +78,9 @@ impl Engine {
             charged_bytes: 0,
             scripting: Scripting::default(),
             table: CommandTable::new(FAMILIES),
-            lookups: Lookups::default(),
-            writing: None,
-            feed: None,
+            lookups: LookupStats::default(),
+            snapshot_writer: None,
+            replication_stream: None,
             term: 0,
             exports: BTreeMap::new(),
         }
@@ -92,21 +92,21 @@ impl Engine {
     }
 
     /// Installs the callbacks through which running scripts reach the node.
-    pub fn set_attendant(&mut self, attendant: Rc<dyn Attendant>) {
-        self.scripting.attendant = Some(attendant);
+    pub fn set_script_hooks(&mut self, hooks: Rc<dyn ScriptHooks>) {
+        self.scripting.hooks = Some(hooks);
     }
 
     /// Installs the catalog of all commands, including those outside the engine, because the ACL
     /// rules of a script's caller can refer to any of them.
-    pub fn set_catalogue(&mut self, catalogue: Rc<Catalogue>) {
-        self.scripting.set_catalogue(catalogue);
+    pub fn set_catalog(&mut self, catalog: Rc<CommandCatalog>) {
+        self.scripting.set_catalog(catalog);
     }
 
     /// Takes over the Lua runtime, hooks and command catalog from the engine that this one
     /// replaces.
     pub fn inherit_script_host(&mut self, from: &mut Engine) {
-        self.scripting.attendant = from.scripting.attendant.take();
-        self.scripting.set_catalogue(from.scripting.catalogue());
+        self.scripting.hooks = from.scripting.hooks.take();
+        self.scripting.set_catalog(from.scripting.catalog());
         if let Some(host) = from.scripting.take_host() {
             self.set_script_host(host);
         }
@@ -128,12 +128,12 @@ impl Engine {
 
     /// Runs one step of active defragmentation, which reallocates entries without changing the
     /// state. Returns the number of entries moved, or `None` when the pass is complete.
-    pub fn defragment(&mut self, place: &mut DefragPlace, work: &mut Work) -> Option<usize> {
+    pub fn defragment(&mut self, place: &mut DefragCursor, work: &mut WorkBudget) -> Option<usize> {
         self.keyspace.defragment(place, work)
     }
 
     /// Returns the keyspace hit and miss counters since the engine was created.
-    pub fn lookups(&self) -> &Lookups {
+    pub fn lookups(&self) -> &LookupStats {
         &self.lookups
     }
 
@@ -154,7 +154,7 @@ impl Engine {
     /// Returns the command's error for statistics. It has also been written to `reply`.
     pub fn read(
         &self,
-        at: ReadAt,
+        at: ReadParams,
         command: &'static Command,
         args: Args<'_>,
         reply: &mut Writer<'_>,
@@ -162,15 +162,15 @@ impl Engine {
         let mark = reply.mark();
         // The database may have been selected before `databases` was lowered.
         if at.db >= self.keyspace.database_count() {
-            return answer(Err(DB_OUT_OF_RANGE), mark, reply);
+            return finish_reply(Err(DB_OUT_OF_RANGE), mark, reply);
         }
-        if let Err(refusal) = self.keyspace.slots().check(command, &args) {
-            return answer(Err(refusal), mark, reply);
+        if let Err(rejection) = self.keyspace.slots().check(command, &args) {
+            return finish_reply(Err(rejection), mark, reply);
         }
-        if args.len() > REPEATED_WORDS_MIN
-            && let Err(refusal) = check_repeated_sources(&self.keyspace, at.db, command, &args)
+        if args.len() > REPEATED_ARGS_MIN
+            && let Err(rejection) = check_repeated_sources(&self.keyspace, at.db, command, &args)
         {
-            return answer(Err(refusal), mark, reply);
+            return finish_reply(Err(rejection), mark, reply);
         }
         let cx = ReadCx {
             keyspace: &self.keyspace,
@@ -190,19 +190,19 @@ impl Engine {
             unreachable!("only read commands are routed here");
         };
         let outcome = handler(&cx, args, reply);
-        answer(if reply.is_truncated() { Err(REPLY_TOO_LARGE) } else { outcome }, mark, reply)
+        finish_reply(if reply.is_truncated() { Err(REPLY_TOO_LARGE) } else { outcome }, mark, reply)
     }
 
     /// Drops the scripts that are cached on this node only. Called when the node becomes leader,
     /// whose script cache must match the log.
-    pub fn forget_scripts_of_reads(&self) {
-        self.scripting.seen_by_reads.take();
+    pub fn clear_local_scripts(&self) {
+        self.scripting.local_cache.take();
     }
 
     /// Returns whether the script or function named by the request declares `no-writes`, so that it
     /// can run as the read-only variant of the command (such as `EVAL_RO`).
-    pub fn is_reading_script(&self, command: &Command, args: &Args<'_>) -> bool {
-        self.scripting.states_no_writes(command.spec.name, &args[1])
+    pub fn is_read_only_script(&self, command: &Command, args: &Args<'_>) -> bool {
+        self.scripting.declares_no_writes(command.spec.name, &args[1])
     }
 
     /// Prepares for scripts that run outside a log entry. The keys they read are recorded if
@@ -210,11 +210,11 @@ impl Engine {
     /// check, or `None` if unrestricted.
     pub fn begin_script_reads(
         &self,
-        are_wanted: bool,
-        because: ReadsBecause,
+        track_keys: bool,
+        reason: ReadOnlyReason,
         caller: Option<Rc<Caller>>,
     ) {
-        self.scripting.reads.begin(are_wanted, because, caller);
+        self.scripting.reads.begin(track_keys, reason, caller);
     }
 
     /// Stops recording and returns the keys that scripts read.
@@ -224,14 +224,14 @@ impl Engine {
 
     /// Computes the slot and hash of a key, for [`Args::with_prepared_key`] and prefetching.
     #[inline]
-    pub fn prepare(&self, word: usize, key: &[u8]) -> Prepared {
+    pub fn prepare(&self, word: usize, key: &[u8]) -> PreparedKey {
         let Key { slot, hash, .. } = self.keyspace.key(key);
-        Prepared { word: word as u32, slot, hash }
+        PreparedKey { arg_index: word as u32, slot, hash }
     }
 
     /// Returns the state of the replication stream for Redis replicas, if it is enabled.
-    pub fn feed(&self) -> Option<&Feed> {
-        self.feed.as_ref()
+    pub fn replication_stream(&self) -> Option<&ReplicationStream> {
+        self.replication_stream.as_ref()
     }
 
     /// Sets the Raft term of the entries that follow.
@@ -241,24 +241,24 @@ impl Engine {
     }
 
     /// Starts applying a log entry. Its commands run in call order.
-    pub fn begin(&mut self, stamp: Stamp, interests: Interests) -> Applying<'_> {
-        self.scripting.callers.forget();
+    pub fn begin(&mut self, stamp: Stamp, interests: Interests) -> EntryApplier<'_> {
+        self.scripting.callers.clear();
         self.last_stamp = Stamp { now_ms: stamp.now_ms.max(self.last_stamp.now_ms), ..stamp };
-        if let Some(feed) = &mut self.feed {
+        if let Some(feed) = &mut self.replication_stream {
             feed.enter(self.term, stamp.seed);
         }
         let effects = Effects {
-            told: Told::to(self.feed.as_ref(), stamp.engine_version),
+            replication: ReplicationBuffer::for_stream(self.replication_stream.as_ref(), stamp.engine_version),
             charged_before: self.charged_bytes,
             ..Effects::default()
         };
-        self.resume(Suspended { rng: Rng::new(stamp.seed), effects, interests })
+        self.resume(SuspendedEntry { rng: Rng::new(stamp.seed), effects, interests })
     }
 
     /// Continues the most recently suspended entry.
-    pub fn resume(&mut self, suspended: Suspended) -> Applying<'_> {
-        let Suspended { rng, effects, interests } = suspended;
-        Applying { now_ms: self.last_stamp.now_ms, engine: self, rng, effects, interests }
+    pub fn resume(&mut self, suspended: SuspendedEntry) -> EntryApplier<'_> {
+        let SuspendedEntry { rng, effects, interests } = suspended;
+        EntryApplier { now_ms: self.last_stamp.now_ms, engine: self, rng, effects, interests }
     }
 
     /// Returns the command group and length of the list or sorted set at `key`, as of the last
@@ -314,7 +314,7 @@ pub enum KeyState {
 
 /// Parameters of a read that runs outside a log entry.
 #[derive(Clone, Copy, Debug)]
-pub struct ReadAt {
+pub struct ReadParams {
     /// The selected database.
     pub db: u16,
     /// The reader's clock, in milliseconds since the Unix epoch. Determines remaining and idle times,
@@ -331,14 +331,14 @@ pub struct ReadAt {
 
 /// A partly applied entry that has released its borrow of the engine.
 #[must_use = "the entry must be resumed and finished"]
-pub struct Suspended {
+pub struct SuspendedEntry {
     rng: Rng,
     effects: Effects,
     interests: Interests,
 }
 
 /// Executes the commands of one log entry. Created by [`Engine::begin`].
-pub struct Applying<'e> {
+pub struct EntryApplier<'e> {
     engine: &'e mut Engine,
     /// See [`WriteCx::now_ms`].
     now_ms: u64,
@@ -347,7 +347,7 @@ pub struct Applying<'e> {
     interests: Interests,
 }
 
-impl Applying<'_> {
+impl EntryApplier<'_> {
     /// Executes one write command and writes its reply.
     ///
     /// # Errors
@@ -359,14 +359,14 @@ impl Applying<'_> {
         args: Args<'_>,
         reply: &mut Writer<'_>,
     ) -> Result {
-        self.engine.keyspace.make_room(db);
+        self.engine.keyspace.ensure_database(db);
         let is_served = self.engine.keyspace.slots().check(command, &args);
         let mut cx = self.cx(db);
         let mark = reply.mark();
-        cx.effects.found_nothing = false;
-        cx.effects.asks_node = false;
+        cx.effects.would_block = false;
+        cx.effects.needs_node_state = false;
         cx.effects.script_reads.clear();
-        answer(is_served.and_then(|()| cx.run(command, args, reply)), mark, reply)
+        finish_reply(is_served.and_then(|()| cx.run(command, args, reply)), mark, reply)
     }
 
     #[inline]
@@ -399,28 +399,28 @@ impl Applying<'_> {
 
     /// Starts a group of commands that Redis replicas must apply atomically.
     /// [`EntryApplier::end_atomic`] ends it.
-    pub fn begin_together(&mut self) {
-        if self.effects.told.is_on() {
-            self.effects.told.open();
+    pub fn begin_atomic(&mut self) {
+        if self.effects.replication.is_enabled() {
+            self.effects.replication.begin_transaction();
         }
     }
 
     /// Ends the group started by [`EntryApplier::begin_atomic`].
-    pub fn end_together(&mut self) {
-        if self.effects.told.is_on() {
-            propagation::close(&mut self.cx(0));
+    pub fn end_atomic(&mut self) {
+        if self.effects.replication.is_enabled() {
+            propagation::end_transaction(&mut self.cx(0));
         }
     }
 
     /// Returns whether the last command was a blocking command that found no data.
-    pub fn found_nothing(&self) -> bool {
-        self.effects.found_nothing
+    pub fn would_block(&self) -> bool {
+        self.effects.would_block
     }
 
     /// Returns whether the last command was a script that must be rerun as a read, because it
     /// changed nothing and needs node-local information.
-    pub fn asks_node(&self) -> bool {
-        self.effects.asks_node
+    pub fn needs_node_state(&self) -> bool {
+        self.effects.needs_node_state
     }
 
     /// Returns the keys read by the last command, if it was a script and
@@ -447,7 +447,7 @@ impl Applying<'_> {
     /// Returns the command's error, which has also been written to `reply`.
     pub fn read(
         &self,
-        at: ReadAt,
+        at: ReadParams,
         command: &'static Command,
         args: Args<'_>,
         reply: &mut Writer<'_>,
@@ -456,8 +456,8 @@ impl Applying<'_> {
     }
 
     /// Releases the engine temporarily. Nothing may be applied before [`Engine::resume`].
-    pub fn suspend(self) -> Suspended {
-        Suspended { rng: self.rng, effects: self.effects, interests: self.interests }
+    pub fn suspend(self) -> SuspendedEntry {
+        SuspendedEntry { rng: self.rng, effects: self.effects, interests: self.interests }
     }
 
     /// Completes the entry and returns its effects.
@@ -465,7 +465,7 @@ impl Applying<'_> {
         self.engine.charged_bytes += self.effects.charged;
         self.effects.garbage = self.engine.keyspace.take_garbage();
         let head = (self.engine.term, self.engine.last_stamp.seed);
-        self.effects.told.advance(&mut self.engine.feed, head);
+        self.effects.replication.advance(&mut self.engine.replication_stream, head);
         if let Some(now_ms) = self.effects.time_reset_ms {
             self.engine.last_stamp.now_ms = now_ms;
         }
@@ -485,7 +485,7 @@ impl Engine {
 }
 
 /// If the handler failed, replaces its partial reply with the error.
-fn answer(outcome: Result, mark: usize, reply: &mut Writer<'_>) -> Result {
+fn finish_reply(outcome: Result, mark: usize, reply: &mut Writer<'_>) -> Result {
     if let Err(error) = &outcome {
         reply.rewind(mark);
         reply.error(CommandError::as_str(error));

@@ -125,7 +125,7 @@ errors! {
     /// The reply to a read does not fit in the memory that the process has left.
     REPLY_TOO_LARGE = "OOM the reply exceeds the memory available to this node";
     /// The slot is being migrated to another shard.
-    SLOT_MOVES = "TRYAGAIN The slot is moving to another shard";
+    SLOT_MIGRATING = "TRYAGAIN The slot is moving to another shard";
     /// A scan cursor that is not a number.
     INVALID_CURSOR = "ERR invalid cursor";
 }

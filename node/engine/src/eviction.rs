@@ -10,27 +10,27 @@ use core::cmp::Reverse;
 
 use crate::engine::Engine;
 use crate::inspect::memory_bytes;
-use crate::keyspace::access::{frequency, idle_seconds};
-use crate::keyspace::{Database, Entry, Rank, keep_last};
+use crate::keyspace::usage::{frequency, idle_seconds};
+use crate::keyspace::{Database, Entry, EvictionRank, retain_candidates};
 use crate::rng::Rng;
-use crate::work::Work;
+use crate::work::WorkBudget;
 
 /// Number of keys sampled per round. Large enough to yield several victims.
-const DRAWN: usize = 64;
+const SAMPLE_SIZE: usize = 64;
 /// Number of shortlisted candidates compared per victim.
-const COMPARED: usize = 2;
+const CANDIDATES_PER_VICTIM: usize = 2;
 /// With more shortlisted candidates per victim than this, all are sorted and their ranks updated.
-const CROWD: usize = 4;
+const RERANK_THRESHOLD: usize = 4;
 
 /// Which keys are evicted first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum EvictionOrder {
     /// Least recently used.
-    Idle,
+    Lru,
     /// Least frequently used.
-    Rare,
+    Lfu,
     /// Nearest expiration time.
-    Expiring,
+    Ttl,
     Random,
 }
 
@@ -39,83 +39,83 @@ pub enum EvictionOrder {
 pub struct EvictionPolicy {
     pub order: EvictionOrder,
     /// Restricts eviction to keys with a TTL (the `volatile-*` policies).
-    pub only_expiring: bool,
+    pub volatile_only: bool,
     /// Number of keys sampled per evicted key.
-    pub drawn_for_each: usize,
+    pub samples_per_victim: usize,
 }
 
 impl EvictionPolicy {
     /// Selects the victims from a sample.
     fn choose<'a>(
         self,
-        drawn: &mut Vec<(u16, &'a Entry)>,
+        sample: &mut Vec<(u16, &'a Entry)>,
         now_ms: u64,
         rng: &mut Rng,
     ) -> impl Iterator<Item = (u16, &'a Entry)> {
-        let wanted = (drawn.len() / self.drawn_for_each.max(1)).max(1);
-        let is_crowded = self.goes_by_use() && self.shortlist(drawn, wanted, now_ms, rng);
-        drawn.iter().for_each(|(_, entry)| entry.prefetch());
-        if self.only_expiring {
-            drawn.retain(|(_, entry)| entry.expire_at_ms().is_some());
+        let wanted = (sample.len() / self.samples_per_victim.max(1)).max(1);
+        let needs_rerank = self.is_access_based() && self.shortlist(sample, wanted, now_ms, rng);
+        sample.iter().for_each(|(_, entry)| entry.prefetch());
+        if self.volatile_only {
+            sample.retain(|(_, entry)| entry.expire_at_ms().is_some());
         }
-        drawn.sort_by_cached_key(|(_, entry)| Reverse(self.score(entry, now_ms, rng)));
-        let count = drawn.len();
-        for (place, (_, entry)) in drawn.iter().enumerate().skip(wanted) {
+        sample.sort_by_cached_key(|(_, entry)| Reverse(self.score(entry, now_ms, rng)));
+        let count = sample.len();
+        for (position, (_, entry)) in sample.iter().enumerate().skip(wanted) {
             match self.order {
-                EvictionOrder::Rare => rank_by_frequency(entry, now_ms),
-                _ if is_crowded => entry.set_rank(Rank::of_place(place, count)),
+                EvictionOrder::Lfu => rank_by_frequency(entry, now_ms),
+                _ if needs_rerank => entry.set_rank(EvictionRank::of_position(position, count)),
                 _ => {}
             }
         }
-        drawn.drain(..).take(wanted)
+        sample.drain(..).take(wanted)
     }
 
-    fn goes_by_use(self) -> bool {
-        matches!(self.order, EvictionOrder::Idle | EvictionOrder::Rare)
+    fn is_access_based(self) -> bool {
+        matches!(self.order, EvictionOrder::Lru | EvictionOrder::Lfu)
     }
 
     /// Narrows the sample by rank, which avoids reading the entries. Returns whether so many
     /// candidates remain that their ranks should be updated after sorting.
     fn shortlist(
         self,
-        drawn: &mut Vec<(u16, &Entry)>,
+        sample: &mut Vec<(u16, &Entry)>,
         wanted: usize,
         now_ms: u64,
         rng: &mut Rng,
     ) -> bool {
-        if self.order == EvictionOrder::Rare {
+        if self.order == EvictionOrder::Lfu {
             // Refresh one random rank. Otherwise a key that was hot long ago would never decay.
-            rank_by_frequency(drawn[rng.below(drawn.len())].1, now_ms);
-            let is_last = |(_, entry): &(u16, &Entry)| entry.rank() == Rank::LAST;
-            if drawn.iter().filter(|one| is_last(one)).count() < wanted {
+            rank_by_frequency(sample[rng.below(sample.len())].1, now_ms);
+            let is_last = |(_, entry): &(u16, &Entry)| entry.rank() == EvictionRank::LAST;
+            if sample.iter().filter(|one| is_last(one)).count() < wanted {
                 return true;
             }
-            drawn.retain(is_last);
+            sample.retain(is_last);
         } else {
-            keep_last(drawn, wanted);
-            if drawn.len() > wanted * CROWD {
+            retain_candidates(sample, wanted);
+            if sample.len() > wanted * RERANK_THRESHOLD {
                 return true;
             }
         }
-        let first = rng.below(drawn.len());
-        drawn.rotate_left(first);
-        drawn.truncate(wanted * COMPARED);
+        let first = rng.below(sample.len());
+        sample.rotate_left(first);
+        sample.truncate(wanted * CANDIDATES_PER_VICTIM);
         false
     }
 
     /// Returns the eviction priority. The highest score is evicted first.
     fn score(self, entry: &Entry, now_ms: u64, rng: &mut Rng) -> u64 {
         match self.order {
-            EvictionOrder::Idle => u64::from(idle_seconds(entry.access(), now_ms)),
-            EvictionOrder::Rare => u64::from(u8::MAX - frequency(entry.access(), now_ms)),
-            EvictionOrder::Expiring => u64::MAX - entry.expire_at_ms().unwrap_or(u64::MAX),
+            EvictionOrder::Lru => u64::from(idle_seconds(entry.access(), now_ms)),
+            EvictionOrder::Lfu => u64::from(u8::MAX - frequency(entry.access(), now_ms)),
+            EvictionOrder::Ttl => u64::MAX - entry.expire_at_ms().unwrap_or(u64::MAX),
             EvictionOrder::Random => rng.next_u64(),
         }
     }
 }
 
 fn rank_by_frequency(entry: &Entry, now_ms: u64) {
-    entry.set_rank(Rank::of_frequency(frequency(entry.access(), now_ms)));
+    entry.set_rank(EvictionRank::of_frequency(frequency(entry.access(), now_ms)));
 }
 
 /// The keys selected by one call to [`Engine::find_victims`].
@@ -138,42 +138,42 @@ impl Engine {
         bytes: usize,
         now_ms: u64,
         rng: &mut Rng,
-        work: &mut Work,
+        work: &mut WorkBudget,
     ) -> Victims {
-        let mut victims = Victims { is_exhausted: self.may_go(policy) == 0, ..Victims::default() };
-        let mut drawn = Vec::new();
-        let spares = self.databases().any(|(_, database)| database.blessed_len() > 0);
+        let mut victims = Victims { is_exhausted: self.evictable_count(policy) == 0, ..Victims::default() };
+        let mut sample = Vec::new();
+        let has_blessed = self.databases().any(|(_, database)| database.blessed_len() > 0);
         // Beyond half of the keys, most samples would be duplicates.
-        let most = self.may_go(policy).div_ceil(2);
-        while victims.bytes < bytes && victims.keys.len() < most && !work.is_over() {
-            drawn.clear();
-            self.draw(policy, rng, work, &mut drawn);
-            if drawn.is_empty() {
+        let max_keys = self.evictable_count(policy).div_ceil(2);
+        while victims.bytes < bytes && victims.keys.len() < max_keys && !work.is_exhausted() {
+            sample.clear();
+            self.sample_keys(policy, rng, work, &mut sample);
+            if sample.is_empty() {
                 break;
             }
-            if spares {
-                drawn.retain(|(_, entry)| !entry.is_blessed());
-                if drawn.is_empty() {
+            if has_blessed {
+                sample.retain(|(_, entry)| !entry.is_blessed());
+                if sample.is_empty() {
                     continue;
                 }
             }
-            for (db, entry) in policy.choose(&mut drawn, now_ms, rng) {
+            for (db, entry) in policy.choose(&mut sample, now_ms, rng) {
                 if victims.bytes >= bytes {
                     break;
                 }
                 victims.bytes += memory_bytes(entry);
                 victims.keys.push((db, entry.key().to_vec()));
                 // Reset the rank so that the key is not selected again before it is deleted.
-                entry.set_rank(Rank::default());
+                entry.set_rank(EvictionRank::default());
             }
         }
         // Sampling may miss the evictable keys if most keys are blessed.
-        victims.is_exhausted |= spares && victims.keys.is_empty();
+        victims.is_exhausted |= has_blessed && victims.keys.is_empty();
         victims.keys.sort_by_key(|(db, _)| *db);
         victims
     }
 
-    fn may_go(&self, policy: EvictionPolicy) -> usize {
+    fn evictable_count(&self, policy: EvictionPolicy) -> usize {
         self.databases().map(|(_, database)| eligible(database, policy)).sum()
     }
 
@@ -182,14 +182,14 @@ impl Engine {
     }
 
     /// Samples keys from one database, chosen in proportion to its evictable keys.
-    fn draw<'a>(
+    fn sample_keys<'a>(
         &'a self,
         policy: EvictionPolicy,
         rng: &mut Rng,
-        work: &mut Work,
-        drawn: &mut Vec<(u16, &'a Entry)>,
+        work: &mut WorkBudget,
+        sample: &mut Vec<(u16, &'a Entry)>,
     ) {
-        let all = self.may_go(policy);
+        let all = self.evictable_count(policy);
         if all == 0 {
             return;
         }
@@ -202,15 +202,15 @@ impl Engine {
         });
         if let Some((db, database)) = chosen {
             let below = &mut |end| rng.below(end);
-            let each = &mut |entry| drawn.push((db, entry));
-            work.count(database.draw(DRAWN, policy.only_expiring, below, each));
+            let each = &mut |entry| sample.push((db, entry));
+            work.charge(database.sample(SAMPLE_SIZE, policy.volatile_only, below, each));
         }
     }
 }
 
 /// Estimates the number of evictable keys in a database.
 fn eligible(database: &Database, policy: EvictionPolicy) -> usize {
-    if policy.only_expiring {
+    if policy.volatile_only {
         database.expiring_len()
     } else {
         database.len().saturating_sub(database.blessed_len())
@@ -222,7 +222,7 @@ mod tests {
     use alloc::format;
 
     use super::*;
-    use crate::keyspace::access::Clock;
+    use crate::keyspace::usage::AccessClock;
     use crate::keyspace::{Content, Key, StringRef};
     use crate::{Seeds, Settings, Stamp};
 
@@ -244,18 +244,18 @@ mod tests {
     }
 
     fn numbers(engine: &Engine, order: EvictionOrder, only_expiring: bool) -> Vec<usize> {
-        let policy = EvictionPolicy { order, only_expiring, drawn_for_each: 15 };
-        let (mut rng, mut work) = (Rng::new(1), Work::of(20_000));
+        let policy = EvictionPolicy { order, volatile_only: only_expiring, samples_per_victim: 15 };
+        let (mut rng, mut work) = (Rng::new(1), WorkBudget::with_limit(20_000));
         let victims = engine.find_victims(policy, 4000, NOW_MS, &mut rng, &mut work);
-        assert!(victims.bytes >= 4000 && work.done() <= 21_000, "{victims:?}");
+        assert!(victims.bytes >= 4000 && work.used() <= 21_000, "{victims:?}");
         let number = |key: &[u8]| core::str::from_utf8(&key[4..]).unwrap().parse().unwrap();
         victims.keys.iter().map(|(_, key)| number(key)).collect()
     }
 
     #[test]
-    fn those_that_were_used_longest_ago_go_first() {
+    fn lru_evicts_least_recently_used_keys() {
         let engine = engine(4000);
-        let victims = numbers(&engine, EvictionOrder::Idle, false);
+        let victims = numbers(&engine, EvictionOrder::Lru, false);
         let mean = victims.iter().sum::<usize>() / victims.len();
         assert!(mean < 600, "the mean of {} victims is {mean}", victims.len());
         let random = numbers(&engine, EvictionOrder::Random, false);
@@ -264,11 +264,11 @@ mod tests {
     }
 
     #[test]
-    fn what_is_used_stays() {
-        for order in [EvictionOrder::Idle, EvictionOrder::Rare] {
+    fn hot_keys_survive_lru_and_lfu() {
+        for order in [EvictionOrder::Lru, EvictionOrder::Lfu] {
             let (mut engine, mut rng) = (engine(4000), Rng::new(3));
-            let policy = EvictionPolicy { order, only_expiring: false, drawn_for_each: 10 };
-            let clock = |now_ms| Clock { now_ms, track_frequency: order == EvictionOrder::Rare };
+            let policy = EvictionPolicy { order, volatile_only: false, samples_per_victim: 10 };
+            let clock = |now_ms| AccessClock { now_ms, track_frequency: order == EvictionOrder::Lfu };
             for entry in engine.keyspace.database(0).entries() {
                 entry.set_access(clock(NOW_MS).fresh());
             }
@@ -279,7 +279,7 @@ mod tests {
                     let entry = engine.keyspace.database(0).get(&key);
                     entry.unwrap_or_else(|| panic!("{name} is gone")).mark_used(clock(now_ms));
                 }
-                let mut work = Work::of(20_000);
+                let mut work = WorkBudget::with_limit(20_000);
                 let victims = engine.find_victims(policy, 1000, now_ms, &mut rng, &mut work);
                 for (db, name) in &victims.keys {
                     let hasher = engine.keyspace.hasher().clone();
@@ -291,9 +291,9 @@ mod tests {
     }
 
     #[test]
-    fn only_keys_that_expire_go_if_that_is_the_policy() {
+    fn volatile_policies_evict_only_keys_with_ttl() {
         let engine = engine(4000);
-        for order in [EvictionOrder::Expiring, EvictionOrder::Idle] {
+        for order in [EvictionOrder::Ttl, EvictionOrder::Lru] {
             let victims = numbers(&engine, order, true);
             assert!(victims.iter().all(|n| n.is_multiple_of(10)), "{victims:?}");
             let mean = victims.iter().sum::<usize>() / victims.len();
@@ -302,14 +302,14 @@ mod tests {
     }
 
     #[test]
-    fn blessed_keys_stay() {
+    fn blessed_keys_are_not_evicted() {
         let mut engine = engine(4000);
         for n in (0..4000).filter(|n| n % 5 != 0) {
             let name = format!("key:{n}");
             let key = engine.keyspace.key(name.as_bytes());
             assert!(engine.keyspace.database_mut(0).bless(&key, true));
         }
-        for order in [EvictionOrder::Idle, EvictionOrder::Rare, EvictionOrder::Random] {
+        for order in [EvictionOrder::Lru, EvictionOrder::Lfu, EvictionOrder::Random] {
             let victims = numbers(&engine, order, false);
             assert!(victims.iter().all(|n| n.is_multiple_of(5)), "{order:?}: {victims:?}");
         }
@@ -320,20 +320,20 @@ mod tests {
         }
         for only_expiring in [false, true] {
             let policy =
-                EvictionPolicy { order: EvictionOrder::Idle, only_expiring, drawn_for_each: 5 };
-            let (mut rng, mut work) = (Rng::new(2), Work::of(1000));
+                EvictionPolicy { order: EvictionOrder::Lru, volatile_only: only_expiring, samples_per_victim: 5 };
+            let (mut rng, mut work) = (Rng::new(2), WorkBudget::with_limit(1000));
             let victims = engine.find_victims(policy, 1, NOW_MS, &mut rng, &mut work);
             assert!(victims.keys.is_empty() && victims.is_exhausted);
         }
     }
 
     #[test]
-    fn nothing_is_found_where_nothing_may_go() {
+    fn reports_exhaustion_without_evictable_keys() {
         let policy =
-            EvictionPolicy { order: EvictionOrder::Idle, only_expiring: true, drawn_for_each: 5 };
+            EvictionPolicy { order: EvictionOrder::Lru, volatile_only: true, samples_per_victim: 5 };
         let mut engine = engine(1);
         let find = |engine: &Engine| {
-            engine.find_victims(policy, 1, NOW_MS, &mut Rng::new(2), &mut Work::of(1000))
+            engine.find_victims(policy, 1, NOW_MS, &mut Rng::new(2), &mut WorkBudget::with_limit(1000))
         };
         assert_eq!(find(&engine).keys, [(0, b"key:0".to_vec())]);
         let key = engine.keyspace.key(b"key:0");

@@ -3,14 +3,14 @@
 use alloc::vec::Vec;
 
 use crate::engine::Engine;
-use crate::keyspace::{DuePlace, Search};
-use crate::work::Work;
+use crate::keyspace::{ExpiryScanCursor, ExpiryScan};
+use crate::work::WorkBudget;
 
 /// Position of an incremental [`Engine::find_expired`] scan.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct ExpiryPlace {
+pub struct ExpiryCursor {
     db: u16,
-    within: DuePlace,
+    within: ExpiryScanCursor,
 }
 
 /// Result of one [`Engine::find_expired`] step.
@@ -21,7 +21,7 @@ pub struct Expired {
     /// The scan is complete. The next step starts a new one.
     pub is_last: bool,
     /// A hash has more expired fields than one step may remove, so another scan is needed.
-    pub leaves_fields: bool,
+    pub has_more_fields: bool,
 }
 
 impl Engine {
@@ -54,24 +54,24 @@ impl Engine {
     pub fn find_expired(
         &mut self,
         now_ms: u64,
-        most: usize,
-        place: &mut ExpiryPlace,
-        work: &mut Work,
+        limit: usize,
+        cursor: &mut ExpiryCursor,
+        work: &mut WorkBudget,
     ) -> Expired {
         let mut expired = Expired::default();
         let mut search =
-            Search { now_ms, room: most, work, found: Vec::new(), leaves_fields: false };
-        while place.db < self.keyspace.database_count() {
-            let database = self.keyspace.database_mut(place.db);
-            let is_end = database.find_due(&mut place.within, &mut search);
-            expired.keys.extend(search.found.drain(..).map(|key| (place.db, key)));
-            expired.leaves_fields = search.leaves_fields;
+            ExpiryScan { now_ms, remaining: limit, work, found: Vec::new(), has_more_fields: false };
+        while cursor.db < self.keyspace.database_count() {
+            let database = self.keyspace.database_mut(cursor.db);
+            let is_end = database.scan_expired(&mut cursor.within, &mut search);
+            expired.keys.extend(search.found.drain(..).map(|key| (cursor.db, key)));
+            expired.has_more_fields = search.has_more_fields;
             if !is_end {
                 return expired;
             }
-            place.db += 1;
+            cursor.db += 1;
         }
-        *place = ExpiryPlace::default();
+        *cursor = ExpiryCursor::default();
         expired.is_last = true;
         expired
     }

@@ -38,7 +38,7 @@ pub(crate) const BUDGET_MIN: u64 = 256 << 10;
 /// The most elements that one command may visit because its arguments repeat: a few seconds of work.
 pub(crate) const REPEATED_WORK_MAX: usize = 1 << 25;
 /// Requests with at most this many arguments are not checked for repeated sources.
-pub(crate) const REPEATED_WORDS_MIN: usize = 16;
+pub(crate) const REPEATED_ARGS_MIN: usize = 16;
 
 /// How the memory that a write allocates relates to its request.
 #[derive(Clone, Copy, Debug)]

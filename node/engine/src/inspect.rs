@@ -6,12 +6,12 @@ use core::hash::Hasher as _;
 use siphasher::sip128::{Hasher128 as _, SipHasher13};
 
 use crate::engine::Engine;
-use crate::keyspace::{Entry, ValueRef, access};
+use crate::keyspace::{Entry, ValueRef, usage};
 use crate::rdb::save_value;
 
 /// Debugging information about one key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Inspection {
+pub struct KeyInfo {
     /// The reply of `OBJECT ENCODING`.
     pub encoding: &'static str,
     /// Size of the value in a snapshot.
@@ -26,7 +26,7 @@ pub struct Inspection {
 
 impl Engine {
     /// Describes a key without updating its LRU/LFU metadata. Database `db` must exist.
-    pub fn inspect(&self, db: u16, key: &[u8], now_ms: u64) -> Option<Inspection> {
+    pub fn inspect(&self, db: u16, key: &[u8], now_ms: u64) -> Option<KeyInfo> {
         let now_ms = now_ms.max(self.last_stamp.now_ms);
         let entry = self.keyspace.database(db).get(&self.keyspace.key(key))?;
         if entry.expire_at_ms().is_some_and(|at| at <= now_ms) {
@@ -36,11 +36,11 @@ impl Engine {
         save_value(entry, &mut bytes);
         let mut hasher = SipHasher13::new();
         hasher.write(&bytes);
-        Some(Inspection {
+        Some(KeyInfo {
             encoding: entry.encoding(),
             serialized_bytes: bytes.len(),
             memory_bytes: memory_bytes(entry),
-            idle_seconds: access::idle_seconds(entry.access(), now_ms),
+            idle_seconds: usage::idle_seconds(entry.access(), now_ms),
             digest: hasher.finish128().as_u128(),
         })
     }

@@ -46,12 +46,12 @@
 
 extern crate alloc;
 
-pub mod access;
-mod ahead;
+pub mod acl;
+mod prefetch;
 pub mod command;
 pub mod commands;
 pub mod context;
-mod departure;
+mod key_migration;
 mod digest;
 pub mod effects;
 mod engine;
@@ -79,22 +79,22 @@ mod work;
 /// The Redis version that the server reports. Clients use it for feature detection.
 pub const REDIS_VERSION: &str = "8.8.0";
 
-pub use ahead::{AHEAD, Upcoming};
-pub use command::{Args, Command, CommandTable, Prepared, Run};
-pub use context::{Lookups, ReadCx, WriteCx};
-pub use departure::Departing;
+pub use prefetch::{PREFETCH_BATCH, PrefetchTarget};
+pub use command::{Args, Command, CommandTable, PreparedKey, Run};
+pub use context::{LookupStats, ReadCx, WriteCx};
+pub use key_migration::MigratingKey;
 pub use effects::{Effects, Interests};
-pub use engine::{Applying, Engine, KeyState, ReadAt, Seeds, Stamp, Suspended};
+pub use engine::{EntryApplier, Engine, KeyState, ReadParams, Seeds, Stamp, SuspendedEntry};
 pub use error::{CommandError, Result};
 pub use eviction::{EvictionOrder, EvictionPolicy, Victims};
-pub use expiry::{Expired, ExpiryPlace};
+pub use expiry::{Expired, ExpiryCursor};
 pub use keyspace::{Garbage, Key, KeyHasher};
 pub use payload::{REPLAY, UnknownCommand};
-pub use propagation::{Feed, Standing, Told};
+pub use propagation::{ReplicationStream, ResyncStatus, ReplicationBuffer};
 pub use rdb::{Downgraded, RdbError, downgrade};
 pub use rng::Rng;
 pub use settings::Settings;
 pub use slot::{SLOT_COUNT, Slot};
-pub use slots::{Attempt, Exported, SlotChange, SlotSet, SlotState, SlotStates};
+pub use slots::{MigrationAttempt, ExportProgress, SlotChange, SlotSet, SlotState, SlotStates};
 pub use version::VERSION;
-pub use work::Work;
+pub use work::WorkBudget;

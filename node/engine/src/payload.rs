@@ -8,11 +8,11 @@ use alloc::vec::Vec;
 
 use quoris_resp::{Limits, Parsed, Protocol, RequestParser, Span, Writer};
 
-use crate::ahead::{AHEAD, Upcoming};
-use crate::command::{Args, Command, Prepared};
-use crate::engine::{Applying, Engine};
+use crate::prefetch::{PREFETCH_BATCH, PrefetchTarget};
+use crate::command::{Args, Command, PreparedKey};
+use crate::engine::{EntryApplier, Engine};
 use crate::error::CommandError;
-use crate::spec::{Begin, Spec};
+use crate::spec::{BeginSearch, Spec};
 
 /// Marks the rest of a payload as writes that a Redis master has already executed, taken from its
 /// replication stream or its AOF.
@@ -23,7 +23,7 @@ use crate::spec::{Begin, Spec};
 /// [`Effects::replay_error`](crate::Effects::replay_error).
 pub const REPLAY: &[u8] = b"quoris.replay";
 
-impl Applying<'_> {
+impl EntryApplier<'_> {
     /// Executes every command of a payload, discards the replies and returns the number of commands
     /// that failed.
     ///
@@ -38,37 +38,37 @@ impl Applying<'_> {
     /// # Panics
     /// Panics if the payload is not a sequence of complete RESP commands.
     pub fn run_payload(&mut self, payload: &[u8]) -> Result<usize, UnknownCommand> {
-        let mut reader = Reader::new(payload);
+        let mut reader = PayloadReader::new(payload);
         let (mut dropped, mut failed) = (Vec::new(), 0);
         let (mut is_replay, mut is_open) = (false, false);
-        while reader.find(self.engine())? {
+        while reader.read_group(self.engine())? {
             reader.prefetch(self.engine());
-            for found in &reader.found {
+            for queued in &reader.group {
                 dropped.clear();
                 let mut reply = Writer::new(&mut dropped, Protocol::Resp2);
                 // A command that fails here failed on the leader in the same way.
-                let result = self.run(found.db, found.command, reader.args(found), &mut reply);
+                let result = self.run(queued.db, queued.command, reader.args(queued), &mut reply);
                 if let Err(error) = result {
                     failed += 1;
                     if is_replay {
-                        self.fail_replay(describe(&reader.args(found), &error));
+                        self.fail_replay(describe(&reader.args(queued), &error));
                         if is_open {
-                            self.end_together();
+                            self.end_atomic();
                         }
                         return Ok(failed);
                     }
                 }
             }
-            match reader.bracket {
-                Some(Bracket::Multi) => {
+            match reader.marker {
+                Some(Marker::Multi) => {
                     is_open = true;
-                    self.begin_together();
+                    self.begin_atomic();
                 }
-                Some(Bracket::Exec) => {
+                Some(Marker::Exec) => {
                     is_open = false;
-                    self.end_together();
+                    self.end_atomic();
                 }
-                Some(Bracket::Replay) => {
+                Some(Marker::Replay) => {
                     is_replay = true;
                     self.begin_replay();
                 }
@@ -91,7 +91,7 @@ fn describe(args: &Args<'_>, error: &CommandError) -> String {
 pub struct UnknownCommand(pub String);
 
 /// Splits a payload into groups of commands.
-struct Reader<'p> {
+struct PayloadReader<'p> {
     payload: &'p [u8],
     /// Offset of the next command.
     at: usize,
@@ -99,46 +99,46 @@ struct Reader<'p> {
     db: u16,
     /// Argument spans of the commands in `group`.
     spans: Vec<Span>,
-    found: Vec<Found>,
+    group: Vec<ParsedCommand>,
     /// The marker that follows `group`, if the caller needs to handle it.
-    bracket: Option<Bracket>,
+    marker: Option<Marker>,
 }
 
 /// Marks the start or end of a transaction, or the start of a replay.
 #[derive(Clone, Copy)]
-enum Bracket {
+enum Marker {
     Replay,
     Multi,
     Exec,
 }
 
-struct Found {
+struct ParsedCommand {
     command: &'static Command,
     db: u16,
     start: usize,
     spans: core::ops::Range<usize>,
-    prepared: Option<Prepared>,
+    prepared: Option<PreparedKey>,
 }
 
-impl<'p> Reader<'p> {
+impl<'p> PayloadReader<'p> {
     fn new(payload: &'p [u8]) -> Self {
-        Reader { payload, at: 0, db: 0, spans: Vec::new(), found: Vec::new(), bracket: None }
+        PayloadReader { payload, at: 0, db: 0, spans: Vec::new(), group: Vec::new(), marker: None }
     }
 
-    fn args(&self, found: &Found) -> Args<'_> {
-        let spans = &self.spans[found.spans.clone()];
-        Args::new(&self.payload[found.start..], spans).prepared(found.prepared)
+    fn args(&self, queued: &ParsedCommand) -> Args<'_> {
+        let spans = &self.spans[queued.spans.clone()];
+        Args::new(&self.payload[queued.start..], spans).with_prepared_key(queued.prepared)
     }
 
     /// Parses the next group of commands. Returns false at the end of the payload.
-    fn find(&mut self, engine: &Engine) -> Result<bool, UnknownCommand> {
+    fn read_group(&mut self, engine: &Engine) -> Result<bool, UnknownCommand> {
         let mut parser = RequestParser::default();
         let limits = Limits { bulk_bytes_max: u32::MAX, ..Limits::default() };
         let (mut spans, mut words) = (Vec::new(), Vec::new());
         self.spans.clear();
-        self.found.clear();
-        self.bracket = None;
-        while self.at < self.payload.len() && self.found.len() < AHEAD && self.bracket.is_none() {
+        self.group.clear();
+        self.marker = None;
+        while self.at < self.payload.len() && self.group.len() < PREFETCH_BATCH && self.marker.is_none() {
             let start = self.at;
             let rest = &self.payload[start..];
             let parsed = parser.next(rest, &limits, &mut spans, &mut words);
@@ -150,9 +150,9 @@ impl<'p> Reader<'p> {
             if args[0].eq_ignore_ascii_case(b"select") {
                 let number = quoris_resp::parse_i64(&args[1]).expect("the leader encodes SELECT with an integer");
                 self.db = number as u16;
-            } else if let Some(bracket) = bracket(&args[0]) {
-                let matters = engine.feed().is_some() || matches!(bracket, Bracket::Replay);
-                self.bracket = matters.then_some(bracket);
+            } else if let Some(marker) = parse_marker(&args[0]) {
+                let matters = engine.replication_stream().is_some() || matches!(marker, Marker::Replay);
+                self.marker = matters.then_some(marker);
             } else {
                 let command = engine.resolve(&args).ok_or_else(|| {
                     UnknownCommand(String::from_utf8_lossy(&args[0]).into_owned())
@@ -160,7 +160,7 @@ impl<'p> Reader<'p> {
                 let key = first_key(&command.spec).and_then(|at| Some((at, args.try_get(at)?)));
                 let first = self.spans.len();
                 self.spans.extend_from_slice(&spans);
-                self.found.push(Found {
+                self.group.push(ParsedCommand {
                     command,
                     db: self.db,
                     start,
@@ -169,16 +169,16 @@ impl<'p> Reader<'p> {
                 });
             }
         }
-        Ok(!self.found.is_empty() || self.bracket.is_some())
+        Ok(!self.group.is_empty() || self.marker.is_some())
     }
 
     fn prefetch(&self, engine: &Engine) {
-        if self.found.len() < 2 {
+        if self.group.len() < 2 {
             return;
         }
-        let mut upcoming = [None; AHEAD];
-        for (found, upcoming) in self.found.iter().zip(&mut upcoming) {
-            *upcoming = Upcoming::new(found.db, found.command.spec.group, &self.args(found));
+        let mut upcoming = [None; PREFETCH_BATCH];
+        for (queued, upcoming) in self.group.iter().zip(&mut upcoming) {
+            *upcoming = PrefetchTarget::new(queued.db, queued.command.spec.group, &self.args(queued));
         }
         engine.prefetch(&upcoming);
     }
@@ -187,16 +187,16 @@ impl<'p> Reader<'p> {
 /// Returns the argument index of a command's first key, if it is at a fixed position.
 fn first_key(spec: &Spec) -> Option<usize> {
     match spec.key_specs.first()?.as_ref()?.begin {
-        Begin::Index(at) => Some(at),
+        BeginSearch::Index(at) => Some(at),
         _ => None,
     }
 }
 
-fn bracket(name: &[u8]) -> Option<Bracket> {
+fn parse_marker(name: &[u8]) -> Option<Marker> {
     match name.len() {
-        5 if name.eq_ignore_ascii_case(b"multi") => Some(Bracket::Multi),
-        4 if name.eq_ignore_ascii_case(b"exec") => Some(Bracket::Exec),
-        13 if name == REPLAY => Some(Bracket::Replay),
+        5 if name.eq_ignore_ascii_case(b"multi") => Some(Marker::Multi),
+        4 if name.eq_ignore_ascii_case(b"exec") => Some(Marker::Exec),
+        13 if name == REPLAY => Some(Marker::Replay),
         _ => None,
     }
 }

@@ -168,7 +168,7 @@ impl Settings {
     /// Changes one of [`Settings::NAMES`] or an internal setting. Returns false and changes nothing
     /// if the name is unknown or the value is invalid.
     pub fn set(&mut self, name: &str, value: &str) -> bool {
-        let place = match name {
+        let target = match name {
             "hash-max-listpack-entries" => &mut self.hash_compact_entries,
             "hash-max-listpack-value" => &mut self.hash_compact_value,
             "set-max-intset-entries" => &mut self.set_intset_entries,
@@ -218,7 +218,7 @@ impl Settings {
         };
         // Thresholds saturate at `u32::MAX`, which is effectively unlimited.
         let bounded = value.parse::<u64>().ok().map(|n| u32::try_from(n).unwrap_or(u32::MAX));
-        assign(place, bounded)
+        assign(target, bounded)
     }
 }
 
@@ -246,10 +246,10 @@ impl Settings {
     }
 }
 
-fn assign<T>(place: &mut T, value: Option<T>) -> bool {
+fn assign<T>(target: &mut T, value: Option<T>) -> bool {
     match value {
         Some(value) => {
-            *place = value;
+            *target = value;
             true
         }
         None => false,
@@ -274,7 +274,7 @@ mod tests {
     }
 
     #[test]
-    fn nonsense_changes_nothing() {
+    fn invalid_values_are_rejected() {
         let mut settings = Settings::default();
         for (name, value) in [
             ("databases", "0"),
@@ -289,7 +289,7 @@ mod tests {
     }
 
     #[test]
-    fn a_threshold_beyond_32_bits_is_none() {
+    fn thresholds_saturate_at_32_bits() {
         let mut settings = Settings::default();
         assert!(settings.set("hash-max-listpack-value", "9223372036854775807"));
         assert_eq!(settings.hash_compact_value, u32::MAX);

@@ -96,7 +96,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_check_value_of_the_catalogue_and_the_bitwise_definition() {
+    fn crc16_matches_check_value_and_bitwise_definition() {
         assert_eq!(crc16(b"123456789"), 0x31c3);
         let bytes: [u8; 100] = core::array::from_fn(|at| (at * 37 + 11) as u8);
         for len in 0..bytes.len() {
@@ -110,7 +110,7 @@ mod tests {
     }
 
     #[test]
-    fn tags_decide_the_slot() {
+    fn hash_tag_determines_slot() {
         let table: &[(&[u8], u16)] =
             &[(b"foo", 12182), (b"{foo}bar", 12182), (b"a{foo}{bar}", 12182), (b"", 0)];
         for (key, slot) in table {

@@ -24,28 +24,28 @@ use crate::error::CommandError;
 pub const VERSION: u32 = 7;
 
 /// Replicas compare state digests.
-pub const VERIFY: u32 = 2;
+pub const STATE_VERIFICATION: u32 = 2;
 /// Keys can be evicted.
 pub const EVICTION: u32 = 3;
 /// Slots can be migrated to other shards.
 pub const MIGRATION: u32 = 3;
 /// Scripts run with the ACL permissions of their caller.
-pub const CALLERS: u32 = 4;
+pub const SCRIPT_ACL: u32 = 4;
 /// Commands match Redis 8.8 in additional edge cases.
-pub const CORNERS: u32 = 5;
+pub const REDIS_8_8_EDGE_CASES: u32 = 5;
 /// Commands match Redis 8.8 instead of 8.0 and 7.0.
 pub const REDIS_8_8: u32 = 4;
 /// Every replica produces the same replication stream for Redis replicas.
-pub const FEED: u32 = 5;
+pub const REPLICATION_STREAM: u32 = 5;
 
 /// The stream for Redis replicas has `SELECT` inside `MULTI`, and plain pops for `LMPOP` and `ZMPOP`.
 /// The stream's offset is replicated state, so its bytes must not change for older entries.
-pub const PLAIN_FEED: u32 = 7;
+pub const PLAIN_REPLICATION_COMMANDS: u32 = 7;
 /// Entries can replay the writes of a Redis master or AOF: see [`crate::REPLAY`].
 pub const REDIS_REPLAY: u32 = 7;
 
 /// Commands match Redis 8.8 and Valkey 9.1 in further edge cases, and new commands exist.
-pub const FAITHFUL: u32 = 6;
+pub const VALKEY_9_1_COMPAT: u32 = 6;
 /// Entries can carry an allocation budget, work on repeated sources is bounded, and `RESTORE` accepts
 /// every stream that commands can produce.
 pub const RESOURCE_LIMITS: u32 = 7;
@@ -56,6 +56,6 @@ pub const TIME_RESET: u32 = 7;
 pub const BACKUP_COMMANDS: u32 = 7;
 
 /// The error for a request that needs a newer engine version than the shard has enabled.
-pub const NOT_YET: CommandError = CommandError::fixed(
+pub const UPGRADE_PENDING: CommandError = CommandError::fixed(
     "ERR This form of the command is available once all nodes of the shard run the new release",
 );

@@ -12,37 +12,37 @@ const BYTES_PER_UNIT: usize = 64;
 
 /// The limit and consumption of one step, in work units.
 #[derive(Clone, Copy, Debug)]
-pub struct Work {
-    done: usize,
-    most: usize,
+pub struct WorkBudget {
+    used: usize,
+    limit: usize,
 }
 
-impl Work {
+impl WorkBudget {
     /// Creates a budget of `limit` units. A step starts nothing new once it is exhausted, but
     /// finishes the current item.
-    pub const fn of(most: usize) -> Self {
-        Work { done: 0, most }
+    pub const fn with_limit(limit: usize) -> Self {
+        WorkBudget { used: 0, limit }
     }
 
     /// Charges visited entries or elements.
     #[inline]
-    pub fn count(&mut self, units: usize) {
-        self.done += units;
+    pub fn charge(&mut self, units: usize) {
+        self.used += units;
     }
 
     /// Charges copied bytes, capped at the remaining budget. Clients choose the size of an element
     /// and it cannot be split, so a large one does not count as an overrun.
     #[inline]
-    pub fn count_bytes(&mut self, bytes: usize) {
-        self.done += (bytes / BYTES_PER_UNIT).min(self.most.saturating_sub(self.done));
+    pub fn charge_bytes(&mut self, bytes: usize) {
+        self.used += (bytes / BYTES_PER_UNIT).min(self.limit.saturating_sub(self.used));
     }
 
     #[inline]
-    pub fn is_over(&self) -> bool {
-        self.done >= self.most
+    pub fn is_exhausted(&self) -> bool {
+        self.used >= self.limit
     }
 
-    pub fn done(&self) -> usize {
-        self.done
+    pub fn used(&self) -> usize {
+        self.used
     }
 }

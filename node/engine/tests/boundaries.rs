@@ -11,9 +11,9 @@ use std::cell::Cell;
 use quoris_engine::slots::SlotSet;
 use quoris_engine::snapshot::Checker;
 use quoris_engine::spec::{Flags, Group};
-use quoris_engine::{Engine, Rng, Slot, Work};
+use quoris_engine::{Engine, Rng, Slot, WorkBudget};
 use support::generate::{commands, request};
-use support::payload::sealed;
+use support::payload::with_footer;
 use support::reply::Reply;
 use support::session::Session;
 
@@ -80,7 +80,7 @@ impl Drop for History {
 impl History {
     fn run(&mut self, session: &mut Session, words: &[String]) -> Reply {
         self.1.push(format!("{:.300}", words.join(" ")));
-        session.words(&words.iter().map(String::as_bytes).collect::<Vec<_>>())
+        session.call(&words.iter().map(String::as_bytes).collect::<Vec<_>>())
     }
 }
 
@@ -89,8 +89,8 @@ fn pick(list: &str, rng: &mut Rng) -> String {
     words[rng.below(words.len())].to_owned()
 }
 
-fn say(session: &mut Session, line: &str) -> Reply {
-    session.words(&line.split(' ').map(str::as_bytes).collect::<Vec<_>>())
+fn run_line(session: &mut Session, line: &str) -> Reply {
+    session.call(&line.split(' ').map(str::as_bytes).collect::<Vec<_>>())
 }
 
 /// Commands that give the keys values of the type that a group works on.
@@ -179,10 +179,10 @@ const GROUPS: [Group; 12] = [
 
 fn assert_dumps_restore(session: &mut Session, copy: &mut Session) {
     for key in KEYS[..3].iter().map(|key| key.as_bytes()) {
-        let Reply::Bulk(payload) = session.words(&[b"DUMP", key]) else { continue };
-        let restored = copy.words(&[b"RESTORE", key, b"0", &payload, b"REPLACE"]);
+        let Reply::Bulk(payload) = session.call(&[b"DUMP", key]) else { continue };
+        let restored = copy.call(&[b"RESTORE", key, b"0", &payload, b"REPLACE"]);
         assert_eq!(restored, Reply::Simple("OK".into()));
-        assert_eq!(copy.words(&[b"DUMP", key]), Reply::Bulk(payload));
+        assert_eq!(copy.call(&[b"DUMP", key]), Reply::Bulk(payload));
     }
 }
 
@@ -190,13 +190,13 @@ fn assert_dumps_restore(session: &mut Session, copy: &mut Session) {
 fn assert_round_trips(session: &mut Session) {
     let slots: SlotSet = KEYS.iter().map(|key| Slot::of_key(key.as_bytes())).collect();
     let digests = |it: &Session| slots.iter().map(|s| it.engine.slot_digest(s)).collect::<Vec<_>>();
-    let (mut checker, mut piece) = (Checker::new(usize::MAX), Vec::new());
+    let (mut checker, mut chunk) = (Checker::new(usize::MAX), Vec::new());
     session.engine.begin_snapshot(true);
     while {
-        piece.clear();
-        let goes_on = session.engine.write_snapshot(&mut piece);
-        checker.take(&piece, session.engine.is_inside_record()).expect("the check passes");
-        goes_on
+        chunk.clear();
+        let has_more = session.engine.write_snapshot(&mut chunk);
+        checker.push(&chunk, session.engine.is_inside_record()).expect("the check passes");
+        has_more
     } {}
     checker.finish().expect("the check passes");
     session.restart();
@@ -206,13 +206,13 @@ fn assert_round_trips(session: &mut Session) {
     let mut target = Session::new(1);
     let (job, mut source) = ("07".repeat(20), Session::new(1));
     source.engine = Engine::restore(&session.engine.snapshot()).expect("it loaded before");
-    say(&mut target, &format!("quoris.slots stage {job} 1 {slots}"));
+    run_line(&mut target, &format!("quoris.slots stage {job} 1 {slots}"));
     source.engine.begin_export([7; 20], slots.clone());
     while {
-        piece.clear();
-        let exported = source.engine.export([7; 20], &mut piece, &mut Work::of(100_000));
-        if !piece.is_empty() {
-            let reply = target.words(&[b"quoris.import", job.as_bytes(), b"1", &piece]);
+        chunk.clear();
+        let exported = source.engine.export([7; 20], &mut chunk, &mut WorkBudget::with_limit(100_000));
+        if !chunk.is_empty() {
+            let reply = target.call(&[b"quoris.import", job.as_bytes(), b"1", &chunk]);
             assert!(matches!(reply, Reply::Integer(_)), "{reply:?}");
         }
         exported.expect("the export has started").keys_left > 0
@@ -225,20 +225,20 @@ fn every_reachable_state_can_be_saved_and_loaded() {
     for seed in seeds(24) {
         let (mut rng, mut history) = (Rng::new(seed), History(seed, Vec::new()));
         let (mut session, group) = (Session::new(1), GROUPS[seed as usize % GROUPS.len()]);
-        say(&mut session, "quoris.setting proto-max-bulk-len 400000");
+        run_line(&mut session, "quoris.setting proto-max-bulk-len 400000");
         if rng.below(2) == 0 {
             let small = "stream-node-max-entries 2 hash-max-listpack-entries 1 \
                 set-max-intset-entries 1 zset-max-listpack-entries 1 list-max-listpack-size 1";
-            say(&mut session, &format!("quoris.setting {small}"));
+            run_line(&mut session, &format!("quoris.setting {small}"));
         }
         if rng.below(3) == 0 {
-            say(&mut session, &format!("quoris.feed {}", "ab".repeat(20)));
+            run_line(&mut session, &format!("quoris.feed {}", "ab".repeat(20)));
         }
         let mut copy = Session::new(1);
         for step in 0..600 {
             if step % 40 == 0 {
-                say(&mut session, "DEL a b c");
-                seed_values(group, "7").iter().for_each(|line| drop(say(&mut session, line)));
+                run_line(&mut session, "DEL a b c");
+                seed_values(group, "7").iter().for_each(|line| drop(run_line(&mut session, line)));
             }
             session.now_ms += rng.below(20) as u64;
             let words = boundary_request(&session.engine, group, &mut rng);
@@ -269,31 +269,31 @@ fn streams_with_deleted_entries_out_of_order_can_be_loaded_and_used() {
             (wrapped.to_owned(), "4-0"),
         ] {
             let mut session = Session::new(1);
-            say(&mut session, &format!("quoris.setting stream-node-max-entries {entries}"));
+            run_line(&mut session, &format!("quoris.setting stream-node-max-entries {entries}"));
             for line in
                 seed_values(Group::Stream, "7").iter().map(String::as_str).chain(lines.split(','))
             {
-                assert!(!matches!(say(&mut session, line), Reply::Error(_)), "{line}");
+                assert!(!matches!(run_line(&mut session, line), Reply::Error(_)), "{line}");
             }
             assert_round_trips(&mut session);
-            say(&mut session, &format!("XADD a {next} x y"));
+            run_line(&mut session, &format!("XADD a {next} x y"));
             assert_round_trips(&mut session);
-            assert_eq!(say(&mut session, &format!("XDEL a {next}")), Reply::Integer(1), "{lines}");
+            assert_eq!(run_line(&mut session, &format!("XDEL a {next}")), Reply::Integer(1), "{lines}");
         }
     }
 }
 
 #[test]
-fn the_checker_rejects_what_does_not_load_and_skips_what_is_too_large() {
+fn checker_rejects_corrupt_records_and_skips_oversized_ones() {
     // A set with a repeated member.
     let bad = b"\x02\x01k\x02\x01a\x01a";
-    assert!(Checker::new(100).take(bad, false).is_err());
-    assert!(Checker::new(100).take(&bad[..6], false).is_err(), "a record that never ends");
+    assert!(Checker::new(100).push(bad, false).is_err());
+    assert!(Checker::new(100).push(&bad[..6], false).is_err(), "a record that never ends");
     for (buffer_bytes, passes) in [(100, false), (7, true)] {
         let mut checker = Checker::new(buffer_bytes);
-        checker.take(&bad[..6], true).expect("it is incomplete");
-        assert_eq!(checker.take(&bad[6..], false).is_ok(), passes);
-        assert!(checker.take(bad, false).is_err(), "the next record is checked");
+        checker.push(&bad[..6], true).expect("it is incomplete");
+        assert_eq!(checker.push(&bad[6..], false).is_ok(), passes);
+        assert!(checker.push(bad, false).is_err(), "the next record is checked");
     }
 }
 
@@ -317,8 +317,8 @@ fn no_command_allocates_much_more_than_its_limit() {
         for step in 0..200 {
             if step % 20 == 0 {
                 session.limit = None;
-                say(&mut session, "DEL a b c");
-                seed_values(group, &value).iter().for_each(|line| drop(say(&mut session, line)));
+                run_line(&mut session, "DEL a b c");
+                seed_values(group, &value).iter().for_each(|line| drop(run_line(&mut session, line)));
             }
             let mut words = boundary_request(&session.engine, group, &mut rng);
             if words.len() > 2 && rng.below(2) == 0 {
@@ -351,10 +351,10 @@ fn amplifying_writes_fail_without_a_change_when_the_budget_is_exhausted() {
         "XGROUP CREATE stream g 0".to_owned(),
         "XREADGROUP GROUP g c STREAMS stream >".to_owned(),
     ] {
-        say(&mut session, &line);
+        run_line(&mut session, &line);
     }
     let digest = session.engine.content_digest();
-    let refused = Reply::Error("OOM command not allowed when used memory > 'maxmemory'.".into());
+    let oom = Reply::Error("OOM command not allowed when used memory > 'maxmemory'.".into());
     for line in [
         "SETBIT d 4294967295 1",
         "SETRANGE d 500000000 x",
@@ -380,32 +380,32 @@ fn amplifying_writes_fail_without_a_change_when_the_budget_is_exhausted() {
         "XREADGROUP GROUP g c STREAMS stream stream stream 0 0 0",
     ] {
         let words: Vec<String> = line.split(' ').map(str::to_owned).collect();
-        assert_eq!(run_limited(&mut session, &mut history, &words), refused, "{line}");
+        assert_eq!(run_limited(&mut session, &mut history, &words), oom, "{line}");
     }
     // An LZF string: one literal followed by many maximum-length back references.
     let packed = [&b"\x00x"[..], &b"\xe0\xff\x00".repeat(100_000)].concat();
     let lengths =
         [packed.len() as u32, 26_400_001].map(|len| [&[0x80][..], &len.to_be_bytes()].concat());
-    let payload = sealed([&b"\x00\xc3"[..], &lengths.concat(), &packed].concat(), 10);
-    assert_eq!(session.words(&[b"RESTORE", b"d", b"0", &payload]), refused);
-    let payload = sealed([&b"\xf5\xc3"[..], &lengths.concat(), &packed].concat(), 10);
-    let reply = session.words(&[b"FUNCTION", b"RESTORE", &payload]).render();
+    let payload = with_footer([&b"\x00\xc3"[..], &lengths.concat(), &packed].concat(), 10);
+    assert_eq!(session.call(&[b"RESTORE", b"d", b"0", &payload]), oom);
+    let payload = with_footer([&b"\xf5\xc3"[..], &lengths.concat(), &packed].concat(), 10);
+    let reply = session.call(&[b"FUNCTION", b"RESTORE", &payload]).render();
     assert!(reply.contains("at most 16 MiB"), "{reply}");
     assert_eq!(session.engine.content_digest(), digest);
 
     // The running total survives a snapshot, or replicas would decide differently.
-    say(&mut session, "SETRANGE d 900000 x");
+    run_line(&mut session, "SETRANGE d 900000 x");
     session.restart();
     assert_eq!(session.engine.charged_bytes(), 900_001);
 }
 
 #[test]
-fn repeating_a_large_source_is_refused() {
+fn repeating_a_large_source_is_rejected() {
     let mut session = Session::new(1);
     let members: Vec<String> = (0..4000).map(|n| n.to_string()).collect();
-    say(&mut session, &format!("SADD s {}", members.join(" ")));
+    run_line(&mut session, &format!("SADD s {}", members.join(" ")));
     for head in ["SUNION", "SUNIONSTORE d", "ZUNIONSTORE d 10000"] {
-        let reply = say(&mut session, &format!("{head}{}", " s".repeat(10_000)));
+        let reply = run_line(&mut session, &format!("{head}{}", " s".repeat(10_000)));
         assert_eq!(reply, Reply::Error("ERR value is out of range".into()), "{head}");
     }
 }

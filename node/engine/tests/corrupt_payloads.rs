@@ -10,7 +10,7 @@ use std::alloc::{GlobalAlloc, Layout, System};
 use std::cell::Cell;
 
 use quoris_engine::Rng;
-use support::payload::{FOOTER_BYTES, sealed};
+use support::payload::{FOOTER_BYTES, with_footer};
 use support::reply::{Reply, quote};
 use support::session::Session;
 
@@ -20,7 +20,7 @@ const ATTEMPTS: usize = 400;
 const ALLOCATION_BYTES_MAX: usize = 8 * 1024 * 1024;
 
 /// An allocator that records the largest allocation.
-struct Watched;
+struct TrackingAllocator;
 
 thread_local! {
     /// Per thread, because tests run in parallel.
@@ -29,7 +29,7 @@ thread_local! {
 
 #[expect(unsafe_code, reason = "allocations can only be observed inside an allocator")]
 // SAFETY: every call is forwarded unchanged to the system allocator.
-unsafe impl GlobalAlloc for Watched {
+unsafe impl GlobalAlloc for TrackingAllocator {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         LARGEST.set(LARGEST.get().max(layout.size()));
         // SAFETY: the caller upholds the contract of `GlobalAlloc::alloc`.
@@ -43,7 +43,7 @@ unsafe impl GlobalAlloc for Watched {
 }
 
 #[global_allocator]
-static ALLOCATOR: Watched = Watched;
+static ALLOCATOR: TrackingAllocator = TrackingAllocator;
 
 /// Commands that create a value at `k`, and a command that reads the whole value.
 const VALUES: &[(&[&str], &str)] = &[
@@ -73,24 +73,24 @@ const VALUES: &[(&[&str], &str)] = &[
     (&["HSET k a 1 b 2", "HPEXPIREAT k 4102444800000 FIELDS 1 a"], "HGETALL k"),
 ];
 
-fn say(session: &mut Session, line: &str) -> Reply {
+fn run_line(session: &mut Session, line: &str) -> Reply {
     let line = line
         .replace("<300>", &(0..300).map(|n| format!("e{n} ")).collect::<String>())
         .replace("<300n>", &(0..300).map(|n| format!("{n} e{n} ")).collect::<String>());
     let words: Vec<&[u8]> = line.split_whitespace().map(str::as_bytes).collect();
-    session.words(&words)
+    session.call(&words)
 }
 
 /// Returns the `DUMP` payload without its version and checksum, or `None` if a command is unknown.
 fn dumped(commands: &[&str]) -> Option<Vec<u8>> {
     let mut session = Session::new(1);
     for command in commands {
-        if let Reply::Error(text) = say(&mut session, command) {
+        if let Reply::Error(text) = run_line(&mut session, command) {
             assert!(text.starts_with("ERR unknown"), "{command}: {text}");
             return None;
         }
     }
-    let Reply::Bulk(mut payload) = say(&mut session, "DUMP k") else {
+    let Reply::Bulk(mut payload) = run_line(&mut session, "DUMP k") else {
         panic!("DUMP returns a bulk string")
     };
     payload.truncate(payload.len() - FOOTER_BYTES);
@@ -99,7 +99,7 @@ fn dumped(commands: &[&str]) -> Option<Vec<u8>> {
 
 /// Applies up to three corruptions: a bit flip, a random byte, truncation, deletion, duplication or
 /// an extreme length.
-fn damage(value: &[u8], rng: &mut Rng) -> Vec<u8> {
+fn corrupt(value: &[u8], rng: &mut Rng) -> Vec<u8> {
     const LENGTHS: [&[u8]; 6] = [
         b"\x81\xff\xff\xff\xff\xff\xff\xff\xff",
         b"\x81\x00\x00\x00\x10\x00\x00\x00\x00",
@@ -136,9 +136,9 @@ fn damage(value: &[u8], rng: &mut Rng) -> Vec<u8> {
 
 /// Restores a payload, checks the allocation bound, and returns whether it was accepted.
 fn load(value: Vec<u8>, session: &mut Session) -> bool {
-    let payload = sealed(value, 11);
+    let payload = with_footer(value, 11);
     LARGEST.set(0);
-    let reply = session.words(&[b"RESTORE", b"k", b"0", &payload, b"REPLACE"]);
+    let reply = session.call(&[b"RESTORE", b"k", b"0", &payload, b"REPLACE"]);
     let largest = LARGEST.get();
     assert!(largest <= ALLOCATION_BYTES_MAX, "{largest} bytes for {}", quote(&payload));
     if let Reply::Error(text) = reply {
@@ -152,32 +152,32 @@ fn load(value: Vec<u8>, session: &mut Session) -> bool {
 /// Reads and modifies the value with commands for every type.
 fn exercise(session: &mut Session) {
     for (_, read) in VALUES {
-        say(session, read);
+        run_line(session, read);
     }
     for line in ["OBJECT ENCODING k", "APPEND k x", "PFADD k x", "LPUSH k x", "LPOP k"] {
-        say(session, line);
+        run_line(session, line);
     }
     for line in ["SADD k x", "SREM k x", "HSET k x y", "HDEL k x", "ZADD k 1 x", "ZREM k x"] {
-        say(session, line);
+        run_line(session, line);
     }
     for line in ["XADD k * a b", "XDEL k 1-1", "COPY k copy REPLACE"] {
-        say(session, line);
+        run_line(session, line);
     }
-    let Reply::Bulk(again) = say(session, "DUMP k") else { return };
-    let reply = session.words(&[b"RESTORE", b"k", b"0", &again, b"REPLACE"]);
+    let Reply::Bulk(again) = run_line(session, "DUMP k") else { return };
+    let reply = session.call(&[b"RESTORE", b"k", b"0", &again, b"REPLACE"]);
     assert_eq!(reply, Reply::Simple("OK".into()), "our own dump: {}", quote(&again));
 }
 
 #[test]
-fn damaged_payloads_are_refused_or_harmless() {
+fn corrupted_payloads_are_rejected_or_usable() {
     for (commands, read) in VALUES {
         let Some(value) = dumped(commands) else { continue };
         let mut session = Session::new(1);
         assert!(load(value.clone(), &mut session), "an undamaged payload: {commands:?}");
-        say(&mut session, read);
+        run_line(&mut session, read);
         let (mut rng, mut accepted) = (Rng::new(value.len() as u64), 0);
         for _ in 0..ATTEMPTS {
-            if load(damage(&value, &mut rng), &mut session) {
+            if load(corrupt(&value, &mut rng), &mut session) {
                 accepted += 1;
                 exercise(&mut session);
             }
@@ -187,7 +187,7 @@ fn damaged_payloads_are_refused_or_harmless() {
 }
 
 #[test]
-fn random_bytes_are_refused_or_harmless() {
+fn random_bytes_are_rejected_or_usable() {
     let mut session = Session::new(1);
     let mut rng = Rng::new(1);
     for kind in 0..=30_u8 {
@@ -203,7 +203,7 @@ fn random_bytes_are_refused_or_harmless() {
 }
 
 #[test]
-fn a_payload_cut_anywhere_is_refused() {
+fn truncated_payloads_are_rejected() {
     for (commands, _) in VALUES {
         let Some(value) = dumped(commands) else { continue };
         let mut session = Session::new(1);

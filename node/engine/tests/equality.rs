@@ -8,8 +8,8 @@
 mod support;
 
 use proptest::prelude::*;
-use quoris_engine::keyspace::DefragPlace;
-use quoris_engine::{Engine, Interests, Rng, Run, Stamp, VERSION, Work};
+use quoris_engine::keyspace::DefragCursor;
+use quoris_engine::{Engine, Interests, Rng, Run, Stamp, VERSION, WorkBudget};
 use quoris_resp::encode_command;
 use support::generate::{commands, request};
 use support::reply::Reply;
@@ -45,11 +45,11 @@ fn words(engine: &Engine, step: Step) -> Vec<String> {
 
 fn run(session: &mut Session, words: &[String]) -> Reply {
     let words: Vec<&[u8]> = words.iter().map(String::as_bytes).collect();
-    session.words(&words)
+    session.call(&words)
 }
 
 /// Returns a session whose hash tables have grown large and been emptied again.
-fn roomy(hash_seed: u8) -> Session {
+fn oversized_session(hash_seed: u8) -> Session {
     let mut session = Session::new(hash_seed);
     let keys: Vec<String> = (0..3000).map(|n| format!("{{t}}filler:{n}")).collect();
     for key in &keys {
@@ -91,10 +91,10 @@ proptest! {
     })]
 
     #[test]
-    fn what_must_not_matter_does_not(steps in steps()) {
+    fn state_is_independent_of_restarts_capacity_and_hash_seed(steps in steps()) {
         let mut straight = Session::new(7);
         let mut restarted = Session::new(7);
-        let mut roomy = roomy(7);
+        let mut roomy = oversized_session(7);
         let mut reseeded = Session::new(8);
         for session in [&mut straight, &mut restarted, &mut roomy, &mut reseeded] {
             run(session, &["SET".into(), "a".into(), "1".into()]);
@@ -109,8 +109,8 @@ proptest! {
             }
             if step.restart {
                 restarted.restart();
-                let (mut place, engine) = (DefragPlace::default(), &mut roomy.engine);
-                while engine.defragment(&mut place, &mut Work::of(100)).is_some() {}
+                let (mut place, engine) = (DefragCursor::default(), &mut roomy.engine);
+                while engine.defragment(&mut place, &mut WorkBudget::with_limit(100)).is_some() {}
             }
             let expected = run(&mut straight, &request);
             let found = run(&mut restarted, &request);
@@ -119,8 +119,8 @@ proptest! {
             }
             prop_assert_eq!(&run(&mut roomy, &request), &expected, "with oversized tables: {:?}", &request);
             run(&mut reseeded, &request);
-            prop_assert_eq!(&restarted.told, &straight.told, "after a restart: {:?}", &request);
-            prop_assert_eq!(&roomy.told, &straight.told, "with oversized tables: {:?}", &request);
+            prop_assert_eq!(&restarted.propagated, &straight.propagated, "after a restart: {:?}", &request);
+            prop_assert_eq!(&roomy.propagated, &straight.propagated, "with oversized tables: {:?}", &request);
         }
         let digest = straight.engine.digest();
         prop_assert_eq!(restarted.engine.digest(), digest);
@@ -135,7 +135,7 @@ proptest! {
     }
 
     #[test]
-    fn a_follower_that_applies_payloads_equals_its_leader(
+    fn follower_applying_payloads_matches_leader(
         batches in proptest::collection::vec(steps(), 1..4),
     ) {
         let mut leader = Session::new(7);
@@ -175,10 +175,10 @@ proptest! {
                 // A command that fails on the leader also fails on the follower.
                 let _ = applying.run(db, command, args, &mut reply);
             }
-            told.push(applying.finish().told.take());
+            told.push(applying.finish().replication.take());
             let mut applying = follower.begin(stamp, Interests::default());
             applying.run_payload(&payload).unwrap();
-            let repeated = applying.finish().told.take();
+            let repeated = applying.finish().replication.take();
             prop_assert_eq!(Some(&repeated), told.last());
             prop_assert_eq!(follower.digest(), leader.engine.digest());
             leader.now_ms += 1500;

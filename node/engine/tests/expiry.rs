@@ -4,56 +4,56 @@ mod support;
 
 use std::collections::BTreeSet;
 
-use quoris_engine::{Expired, ExpiryPlace, Work};
+use quoris_engine::{Expired, ExpiryCursor, WorkBudget};
 use support::session::Session;
 
 /// Runs one search step, limited to seven keys.
-fn step(session: &mut Session, now_ms: u64, place: &mut ExpiryPlace) -> Expired {
-    session.engine.find_expired(now_ms, 7, place, &mut Work::of(usize::MAX))
+fn step(session: &mut Session, now_ms: u64, cursor: &mut ExpiryCursor) -> Expired {
+    session.engine.find_expired(now_ms, 7, cursor, &mut WorkBudget::with_limit(usize::MAX))
 }
 
 #[test]
-fn the_sample_finds_every_expired_key_of_every_database_and_no_other() {
+fn finds_exactly_the_expired_keys_in_all_databases() {
     let mut session = Session::new(1);
     let mut expected = BTreeSet::new();
     for n in 0..300_u64 {
         session.db = (n % 3) as u16;
         let (key, at_ms) = (format!("key:{n}"), session.now_ms + 1 + n % 100);
-        session.words(&[b"SET", key.as_bytes(), b"v", b"PXAT", at_ms.to_string().as_bytes()]);
-        session.words(&[b"SET", format!("live:{n}").as_bytes(), b"v"]);
+        session.call(&[b"SET", key.as_bytes(), b"v", b"PXAT", at_ms.to_string().as_bytes()]);
+        session.call(&[b"SET", format!("live:{n}").as_bytes(), b"v"]);
         if n % 100 < 50 {
             expected.insert((session.db, key.into_bytes()));
         }
     }
     let now_ms = session.now_ms + 50;
-    let (mut found, mut place) = (BTreeSet::new(), ExpiryPlace::default());
+    let (mut found, mut cursor) = (BTreeSet::new(), ExpiryCursor::default());
     for _ in 0..1000 {
-        let sample = step(&mut session, now_ms, &mut place).keys;
+        let sample = step(&mut session, now_ms, &mut cursor).keys;
         assert!(sample.len() <= 7);
         // Delete the sampled keys as the leader would, so that the next step finds others.
         for (db, key) in sample {
             session.db = db;
             session.now_ms = now_ms;
-            session.words(&[b"quoris.expire", &key]);
+            session.call(&[b"quoris.expire", &key]);
             found.insert((db, key));
         }
     }
     assert_eq!(found, expected);
-    let last = step(&mut session, now_ms, &mut ExpiryPlace::default());
+    let last = step(&mut session, now_ms, &mut ExpiryCursor::default());
     assert!(last.keys.is_empty() && last.is_last);
     assert_eq!(session.engine.keyspace().database(0).expiring_len(), 50);
 }
 
 #[test]
-fn the_sample_finds_hashes_with_expired_fields_until_they_are_removed() {
+fn finds_hashes_with_expired_fields_until_purged() {
     let mut session = Session::new(1);
     let start_ms = session.now_ms;
     for n in 0..50_u64 {
         session.db = (n % 2) as u16;
         let (key, at_ms) = (format!("hash:{n}"), (start_ms + 1 + n).to_string());
         let fields = [b"HSETEX", key.as_bytes(), b"PXAT", at_ms.as_bytes(), b"FIELDS", b"1"];
-        session.words(&[&fields[..], &[b"gone", b"v"]].concat());
-        session.words(&[b"HSET", key.as_bytes(), b"stays", b"v"]);
+        session.call(&[&fields[..], &[b"gone", b"v"]].concat());
+        session.call(&[b"HSET", key.as_bytes(), b"stays", b"v"]);
     }
     // Special cases: a removed TTL, a renamed key, and a large hash.
     session.line("SELECT 0", false);
@@ -64,18 +64,18 @@ fn the_sample_finds_hashes_with_expired_fields_until_they_are_removed() {
     }
     session.restart();
     session.now_ms = start_ms + 20;
-    let (mut found, mut place) = (BTreeSet::new(), ExpiryPlace::default());
-    let mut leaves_fields = false;
+    let (mut found, mut cursor) = (BTreeSet::new(), ExpiryCursor::default());
+    let mut has_more_fields = false;
     loop {
         let now_ms = session.now_ms;
-        let sample = step(&mut session, now_ms, &mut place);
-        leaves_fields |= sample.leaves_fields;
+        let sample = step(&mut session, now_ms, &mut cursor);
+        has_more_fields |= sample.has_more_fields;
         for (db, key) in sample.keys {
             session.db = db;
-            session.words(&[b"quoris.expire", &key]);
+            session.call(&[b"quoris.expire", &key]);
             found.insert((db, String::from_utf8(key).expect("a readable key")));
         }
-        if sample.is_last && !std::mem::take(&mut leaves_fields) {
+        if sample.is_last && !std::mem::take(&mut has_more_fields) {
             break;
         }
     }
@@ -90,7 +90,7 @@ fn the_sample_finds_hashes_with_expired_fields_until_they_are_removed() {
 }
 
 #[test]
-fn the_search_follows_databases_that_are_exchanged_or_emptied() {
+fn search_handles_swapdb_and_flushdb() {
     let mut session = Session::new(1);
     for n in 0..2000 {
         session.line(&format!("SET {{t}}{n} v PX {}", 10 + n % 10), false);
@@ -100,8 +100,8 @@ fn the_search_follows_databases_that_are_exchanged_or_emptied() {
     session.now_ms += 100;
     let now_ms = session.now_ms;
     let all = |session: &mut Session| {
-        let (mut place, mut work) = (ExpiryPlace::default(), Work::of(usize::MAX));
-        let found = session.engine.find_expired(now_ms, usize::MAX, &mut place, &mut work);
+        let (mut cursor, mut work) = (ExpiryCursor::default(), WorkBudget::with_limit(usize::MAX));
+        let found = session.engine.find_expired(now_ms, usize::MAX, &mut cursor, &mut work);
         assert!(found.is_last);
         let in_db = |db| found.keys.iter().filter(|key| key.0 == db).count();
         (in_db(0), in_db(3), found.keys.len())

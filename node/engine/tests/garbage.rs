@@ -10,7 +10,7 @@ const MANY: usize = 40_000;
 
 fn run(session: &mut Session, line: &str) {
     let words: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
-    session.words(&words);
+    session.call(&words);
 }
 
 /// Creates a collection of `count` 40-byte elements.
@@ -27,10 +27,10 @@ fn fill(session: &mut Session, command: &str, key: &str, count: usize) {
         }
         if command == "XADD" {
             for text in part {
-                session.words(&[b"XADD", key.as_bytes(), b"*", b"field", text.as_bytes()]);
+                session.call(&[b"XADD", key.as_bytes(), b"*", b"field", text.as_bytes()]);
             }
         } else {
-            session.words(&words);
+            session.call(&words);
         }
     }
 }
@@ -38,7 +38,7 @@ fn fill(session: &mut Session, command: &str, key: &str, count: usize) {
 const COMMANDS: [&str; 5] = ["RPUSH", "SADD", "HSET", "ZADD", "XADD"];
 
 #[test]
-fn a_big_value_of_every_type_is_handed_out_when_it_is_deleted() {
+fn deleting_large_value_of_any_type_frees_lazily() {
     for command in COMMANDS {
         let mut session = Session::new(1);
         // Lists and streams pack many elements per allocation, so they need more to reach the
@@ -55,7 +55,7 @@ fn a_big_value_of_every_type_is_handed_out_when_it_is_deleted() {
 }
 
 #[test]
-fn whatever_removes_a_big_value_hands_it_out() {
+fn overwritten_or_expired_large_value_is_freed_lazily() {
     for last in [
         "UNLINK big",
         "SET big v",
@@ -80,7 +80,7 @@ fn whatever_removes_a_big_value_hands_it_out() {
 }
 
 #[test]
-fn emptied_databases_are_handed_out() {
+fn flushed_databases_are_freed_lazily() {
     let mut session = Session::new(1);
     run(&mut session, "SET key v");
     session.db = 3;
@@ -94,18 +94,18 @@ fn emptied_databases_are_handed_out() {
 }
 
 #[test]
-fn a_few_very_long_elements_are_big_too() {
+fn few_long_elements_count_as_large() {
     let mut session = Session::new(1);
     let long = vec![b'x'; 40 << 20];
     for command in [&[&b"SET"[..], b"key", &long][..], &[b"HSET", b"key", b"field", &long]] {
-        session.words(command);
+        session.call(command);
         run(&mut session, "DEL key");
         assert_eq!(session.garbage, 1);
     }
 }
 
 #[test]
-fn what_is_cut_off_a_big_value_is_handed_out() {
+fn trimmed_elements_are_freed_lazily() {
     for (command, last, removed) in [
         ("RPUSH", "LTRIM big 0 9", "LLEN big"),
         ("RPUSH", "LTRIM big -10 -1", "LLEN big"),
@@ -130,7 +130,7 @@ fn what_is_cut_off_a_big_value_is_handed_out() {
 }
 
 #[test]
-fn what_is_emptied_is_handed_out_without_being_looked_at() {
+fn emptied_collection_is_freed_lazily() {
     for (command, last) in [
         ("RPUSH", "LTRIM big 1 0"),
         ("RPUSH", "LPOP big 160000"),
@@ -147,19 +147,19 @@ fn what_is_emptied_is_handed_out_without_being_looked_at() {
 }
 
 #[test]
-fn equal_elements_that_filled_chunks_are_handed_out() {
+fn lrem_frees_whole_chunks_lazily() {
     let mut session = Session::new(1);
     let text = [b'x'; 40];
     let mut words = vec![&b"RPUSH"[..], b"big", b"other"];
     words.resize(4 * MANY, &text);
-    session.words(&words);
-    session.words(&[b"LREM", b"big", b"0", &text]);
+    session.call(&words);
+    session.call(&[b"LREM", b"big", b"0", &text]);
     assert_eq!(session.garbage, 1);
     assert_eq!(session.line("LRANGE big 0 -1", false), "1) \"other\"\n");
 }
 
 #[test]
-fn what_a_group_has_pending_is_handed_out() {
+fn pending_entries_are_freed_lazily() {
     let mut session = Session::new(1);
     fill(&mut session, "XADD", "stream", MANY);
     run(&mut session, "XGROUP CREATE stream group 0");
@@ -175,11 +175,11 @@ fn what_a_group_has_pending_is_handed_out() {
 }
 
 #[test]
-fn one_very_long_element_is_big_wherever_it_is_taken_from() {
+fn popped_long_element_is_freed_lazily() {
     let long = vec![b'x'; 40 << 20];
     for last in ["LPOP list", "RPOPLPUSH list other", "LTRIM list 1 0", "LREM list 0 missing"] {
         let mut session = Session::new(1);
-        session.words(&[b"RPUSH", b"list", &long]);
+        session.call(&[b"RPUSH", b"list", &long]);
         run(&mut session, last);
         assert_eq!(session.garbage, usize::from(!last.starts_with("LREM")), "{last}");
     }

@@ -15,12 +15,12 @@ fn grow(session: &mut Session, command: &str, key: &str, numbers: std::ops::Rang
                 _ => words.push(text.as_bytes()),
             }
         }
-        session.words(&words);
+        session.call(&words);
     }
 }
 
 /// Returns replies that expose element order and random choices.
-fn looks(session: &mut Session) -> Vec<String> {
+fn observable_replies(session: &mut Session) -> Vec<String> {
     [
         "HSCAN hash 0 COUNT 100",
         "HRANDFIELD hash 20",
@@ -39,7 +39,7 @@ fn looks(session: &mut Session) -> Vec<String> {
 }
 
 #[test]
-fn nothing_shows_how_a_big_collection_has_grown() {
+fn growth_history_is_not_observable() {
     let mut grown = Session::new(5);
     let mut restored = Session::new(5);
     for (from, to) in [(0, 33_000), (33_000, 36_000), (36_000, 80_000)] {
@@ -57,7 +57,7 @@ fn nothing_shows_how_a_big_collection_has_grown() {
             }
         }
         restored.restart();
-        assert_eq!(looks(&mut grown), looks(&mut restored), "at {to} elements");
+        assert_eq!(observable_replies(&mut grown), observable_replies(&mut restored), "at {to} elements");
         assert_eq!(grown.engine.digest(), restored.engine.digest(), "at {to} elements");
     }
 }

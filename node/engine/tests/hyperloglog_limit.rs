@@ -16,15 +16,15 @@ fn session(sparse_bytes_max: u64) -> Session {
 }
 
 #[test]
-fn registers_become_dense_beyond_the_limit_and_count_the_same() {
+fn becomes_dense_above_limit_with_same_count() {
     let (mut small, mut large) = (session(100), session(3000));
     for number in 0..60_u32 {
         let element = number.to_le_bytes();
         for session in [&mut small, &mut large] {
-            session.words(&[b"PFADD", b"key", &element]);
+            session.call(&[b"PFADD", b"key", &element]);
         }
     }
-    let ask = |session: &mut Session, words: &[&[u8]]| session.words(words);
+    let ask = |session: &mut Session, words: &[&[u8]]| session.call(words);
     let encoding: &[&[u8]] = &[b"PFDEBUG", b"ENCODING", b"key"];
     assert_eq!(ask(&mut small, encoding), Reply::Simple("dense".into()));
     assert_eq!(ask(&mut large, encoding), Reply::Simple("sparse".into()));

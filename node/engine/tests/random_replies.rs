@@ -19,10 +19,10 @@ fn session() -> Session {
 fn repetitions_are_limited_in_number_and_in_bytes() {
     let mut session = session();
     let long = [b'x'; 100];
-    session.words(&[b"SADD", b"set", &long]);
-    session.words(&[b"HSET", b"hash", b"field", &long]);
-    session.words(&[b"ZADD", b"zset", b"1", &long]);
-    let refused = Reply::Error("ERR value is out of range".into());
+    session.call(&[b"SADD", b"set", &long]);
+    session.call(&[b"HSET", b"hash", b"field", &long]);
+    session.call(&[b"ZADD", b"zset", b"1", &long]);
+    let rejected = Reply::Error("ERR value is out of range".into());
     for request in [
         &[&b"SRANDMEMBER"[..], b"set", b"-10"][..],
         &[b"SRANDMEMBER", b"set", b"-16777217"],
@@ -33,7 +33,7 @@ fn repetitions_are_limited_in_number_and_in_bytes() {
         &[b"ZRANDMEMBER", b"zset", b"-9", b"WITHSCORES"],
         &[b"ZRANDMEMBER", b"zset", b"-16777216"],
     ] {
-        assert_eq!(session.words(request), refused, "{request:?}");
+        assert_eq!(session.call(request), rejected, "{request:?}");
     }
     for request in [
         &[&b"SRANDMEMBER"[..], b"set", b"-9"][..],
@@ -41,33 +41,33 @@ fn repetitions_are_limited_in_number_and_in_bytes() {
         &[b"ZRANDMEMBER", b"zset", b"-9"],
         &[b"SRANDMEMBER", b"set", b"9223372036854775807"],
     ] {
-        assert!(matches!(session.words(request), Reply::Array(_)), "{request:?}");
+        assert!(matches!(session.call(request), Reply::Array(_)), "{request:?}");
     }
 }
 
 /// The limit applies only to repetition. Distinct elements are returned regardless of size.
 #[test]
-fn a_whole_collection_is_returned() {
+fn distinct_elements_are_not_limited() {
     let mut session = session();
     for n in 0..50 {
         let member = format!("{n:0100}").into_bytes();
-        session.words(&[b"SADD", b"set", &member]);
-        session.words(&[b"HSET", b"hash", &member, &member]);
+        session.call(&[b"SADD", b"set", &member]);
+        session.call(&[b"HSET", b"hash", &member, &member]);
     }
     for request in [&[&b"SRANDMEMBER"[..], b"set", b"49"], &[b"HRANDFIELD", b"hash", b"49"]] {
-        let Reply::Array(members) = session.words(request) else { panic!("{request:?}") };
+        let Reply::Array(members) = session.call(request) else { panic!("{request:?}") };
         assert_eq!(members.len(), 49);
     }
 }
 
 /// A short argument can refer to a large value, so repeating it amplifies the reply.
 #[test]
-fn the_same_is_returned_only_so_often() {
+fn repeated_arguments_are_limited() {
     let mut session = session();
     let long = [b'x'; 100];
-    session.words(&[b"SET", b"key", &long]);
-    session.words(&[b"HSET", b"hash", b"field", &long]);
-    session.words(&[b"XADD", b"stream", b"1-1", b"field", &long]);
+    session.call(&[b"SET", b"key", &long]);
+    session.call(&[b"HSET", b"hash", b"field", &long]);
+    session.call(&[b"XADD", b"stream", b"1-1", b"field", &long]);
     let repeat =
         |head: &[&'static [u8]], word: &'static [u8], times: usize| -> Vec<&'static [u8]> {
             head.iter().copied().chain(std::iter::repeat_n(word, times)).collect()
@@ -77,23 +77,23 @@ fn the_same_is_returned_only_so_often() {
         words.extend(std::iter::repeat_n(&b"0"[..], times));
         words
     };
-    let refused = Reply::Error("ERR value is out of range".into());
+    let rejected = Reply::Error("ERR value is out of range".into());
     for request in
         [repeat(&[b"MGET"], b"key", 10), repeat(&[b"HMGET", b"hash"], b"field", 10), read(10)]
     {
-        assert_eq!(session.words(&request), refused, "{request:?}");
+        assert_eq!(session.call(&request), rejected, "{request:?}");
     }
     for request in
         [repeat(&[b"MGET"], b"key", 9), repeat(&[b"HMGET", b"hash"], b"field", 9), read(5)]
     {
-        assert!(matches!(session.words(&request), Reply::Array(_)), "{request:?}");
+        assert!(matches!(session.call(&request), Reply::Array(_)), "{request:?}");
     }
     // Distinct keys are not limited.
     let names: Vec<String> = (0..50).map(|n| format!("key{n}")).collect();
     for name in &names {
-        session.words(&[b"SET", name.as_bytes(), &long]);
+        session.call(&[b"SET", name.as_bytes(), &long]);
     }
     let all: Vec<&[u8]> =
         [&b"MGET"[..]].into_iter().chain(names.iter().map(String::as_bytes)).collect();
-    assert!(matches!(session.words(&all), Reply::Array(values) if values.len() == 50));
+    assert!(matches!(session.call(&all), Reply::Array(values) if values.len() == 50));
 }

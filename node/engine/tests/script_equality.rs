@@ -113,7 +113,7 @@ fn host(session: &mut Session) {
 }
 
 fn run(session: &mut Session, script: &str) -> Reply {
-    session.words(&[b"EVAL", script.as_bytes(), b"1", b"{t}0", b"argument"])
+    session.call(&[b"EVAL", script.as_bytes(), b"1", b"{t}0", b"argument"])
 }
 
 /// Runs randomized commands on every key and returns the replies.
@@ -132,14 +132,14 @@ proptest! {
     })]
 
     #[test]
-    fn scripts_do_the_same_wherever_they_run(
+    fn scripts_are_deterministic_across_replicas(
         seeds in proptest::collection::vec((any::<u64>(), any::<bool>(), 0..3000_u64), 1..12),
     ) {
         let mut replicas = [Session::new(7), Session::new(7), Session::new(8), Session::new(7)];
         replicas.iter_mut().for_each(host);
         // Give the last replica's interpreter a history that leaves no trace in the data.
         for past in ["return ('x'):rep(1e6)", "local t = {} for i = 1, 1e4 do t[i] = 'k' .. i end"] {
-            replicas[3].words(&[b"EVAL_RO", past.as_bytes(), b"0"]);
+            replicas[3].call(&[b"EVAL_RO", past.as_bytes(), b"0"]);
         }
         replicas[3].seed = 1;
         for (seed, is_restart, pause_ms) in seeds {
@@ -169,7 +169,7 @@ proptest! {
 }
 
 #[test]
-fn a_script_that_uses_up_its_budget_ends_at_one_place_whatever_ran_before() {
+fn budget_exhaustion_is_independent_of_interpreter_history() {
     let mut replicas = [Session::new(7), Session::new(7)];
     replicas.iter_mut().for_each(host);
     for count in 0..4 {

@@ -21,7 +21,7 @@ fn session(hash_seed: u8, others: &[&str]) -> Session {
 }
 
 fn run(session: &mut Session, script: &str) -> String {
-    let reply = session.words(&[b"EVAL", script.as_bytes(), b"1", b"k"]);
+    let reply = session.call(&[b"EVAL", script.as_bytes(), b"1", b"k"]);
     reply.render()
 }
 
@@ -32,23 +32,23 @@ fn check(scripts: &[(&str, &str)]) {
         session(7, &[]),
         session(7, &["return string.rep('x', 1000000)", "return cjson.decode('[[1]]')[1]"]),
     ];
-    for (script, beginning) in scripts {
+    for (script, prefix) in scripts {
         let script = format!("redis.call('INCR', 'n') {script}");
         let replies: Vec<String> =
             replicas.iter_mut().map(|replica| run(replica, &script)).collect();
         let shown = &replies[0][..replies[0].len().min(200)];
-        assert!(replies[0].starts_with(beginning), "{script}: {shown}");
+        assert!(replies[0].starts_with(prefix), "{script}: {shown}");
         assert_eq!(replies[0], replies[1], "{script}");
     }
     for replica in &mut replicas {
-        let count = replica.words(&[b"GET", b"n"]).render();
+        let count = replica.call(&[b"GET", b"n"]).render();
         assert_eq!(count.trim_end(), format!("\"{}\"", scripts.len()), "each has written once");
         assert_eq!(run(replica, "return 'unharmed'").trim_end(), "\"unharmed\"");
     }
 }
 
 #[test]
-fn patterns_that_take_for_ever_use_up_the_budget() {
+fn backtracking_patterns_exhaust_the_budget() {
     check(&[
         ("return string.find(('a'):rep(5000), '.-.-.-.-.-b')", ENDED),
         ("return string.match(('a'):rep(5000), ('a*'):rep(20) .. 'b')", ENDED),
@@ -64,7 +64,7 @@ fn patterns_that_take_for_ever_use_up_the_budget() {
 }
 
 #[test]
-fn much_work_in_one_instruction_counts() {
+fn expensive_builtins_are_metered() {
     let filled = "local t = {} for i = 1, 10000 do t[i] = i end ";
     let long = "local s = ('x'):rep(1000000) ";
     let scripts = [
@@ -90,7 +90,7 @@ fn much_work_in_one_instruction_counts() {
 }
 
 #[test]
-fn tables_in_tables_are_said_as_far_as_there_is_room() {
+fn nested_tables_are_bounded_when_serialized() {
     check(&[
         ("local t = {} for i = 1, 999 do t = {t} end return #cjson.encode(t)", "(integer) 2000"),
         (
@@ -118,7 +118,7 @@ fn tables_in_tables_are_said_as_far_as_there_is_room() {
 }
 
 #[test]
-fn calls_go_only_so_deep() {
+fn call_depth_is_bounded() {
     check(&[
         ("local function f() pcall(f) end f() return 1", "(integer) 1"),
         ("local function f() return coroutine.wrap(f)() end return f()", "(error) ERR user_script"),

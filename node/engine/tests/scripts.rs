@@ -46,26 +46,26 @@ use support::session::Session;
 
 /// The variant of a script run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Way {
-    Straight,
+enum RunMode {
+    Plain,
     Snapshots,
     OtherSeed,
 }
 
-impl Way {
+impl RunMode {
     /// Returns whether a command with these tags may reply differently than in the plain run.
     fn may_differ(self, tags: &BTreeSet<String>) -> bool {
         match self {
-            Way::Straight => false,
-            Way::Snapshots => tags.contains("local"),
-            Way::OtherSeed => tags.contains("seeded"),
+            RunMode::Plain => false,
+            RunMode::Snapshots => tags.contains("local"),
+            RunMode::OtherSeed => tags.contains("seeded"),
         }
     }
 }
 
 /// Runs one script in one mode.
 struct Script {
-    way: Way,
+    mode: RunMode,
     session: Session,
     /// Reply and digest of each command.
     outcomes: Vec<(String, u128)>,
@@ -74,10 +74,10 @@ struct Script {
 }
 
 impl Script {
-    fn new(way: Way) -> Self {
-        let hash_seed = if way == Way::OtherSeed { 99 } else { 7 };
+    fn new(way: RunMode) -> Self {
+        let hash_seed = if way == RunMode::OtherSeed { 99 } else { 7 };
         let session = Session::new(hash_seed);
-        Script { way, session, outcomes: Vec::new(), expected: Vec::new() }
+        Script { mode: way, session, outcomes: Vec::new(), expected: Vec::new() }
     }
 }
 
@@ -86,14 +86,14 @@ impl Runner for Script {
 
     fn run(&mut self, command: &Command, context: &Context) -> Result<String, Box<dyn Error>> {
         assert!(command.args.is_empty(), "commands must follow a prompt: > {command}");
-        if self.way == Way::Snapshots {
+        if self.mode == RunMode::Snapshots {
             self.session.restart();
         }
         let mut output = self.session.line(&command.name, context.tags.contains("sorted"));
         let digest = self.session.engine.digest();
         if let Some((reply, same)) = self.expected.get(self.outcomes.len()) {
-            assert_eq!(*same, digest, "the state after {} {:?}", command.name, self.way);
-            if self.way.may_differ(&context.tags) {
+            assert_eq!(*same, digest, "the state after {} {:?}", command.name, self.mode);
+            if self.mode.may_differ(&context.tags) {
                 output.clone_from(reply);
             }
         }
@@ -121,10 +121,10 @@ fn scripts() -> Vec<PathBuf> {
 /// Runs one script in all modes and panics on any difference.
 fn check(path: &Path) {
     let input = std::fs::read_to_string(path).expect("a readable script");
-    let mut straight = Script::new(Way::Straight);
+    let mut straight = Script::new(RunMode::Plain);
     goldenscript::run(&mut straight, path).expect("a script that can be read");
 
-    for way in [Way::Snapshots, Way::OtherSeed] {
+    for way in [RunMode::Snapshots, RunMode::OtherSeed] {
         let mut again = Script::new(way);
         again.expected.clone_from(&straight.outcomes);
         let found = goldenscript::generate(&mut again, &input).expect("it ran before");
@@ -134,7 +134,7 @@ fn check(path: &Path) {
 }
 
 #[test]
-fn every_script_gives_its_replies_in_every_way() {
+fn scripts_match_expected_replies_in_all_modes() {
     if std::env::var("ORACLE").is_ok() {
         return;
     }
@@ -211,7 +211,7 @@ mod oracle {
     }
 
     #[test]
-    fn a_real_server_gives_the_same_replies() {
+    fn replies_match_real_redis() {
         let Ok(address) = std::env::var("ORACLE") else { return };
         let mut differing = 0;
         for path in scripts() {
@@ -223,7 +223,7 @@ mod oracle {
             let mut oracle = Oracle { stream };
             oracle.line("FLUSHALL");
             let theirs = goldenscript::generate(&mut Unseeded(oracle), &input).expect("it runs");
-            let mut ours = Unseeded(super::Script::new(super::Way::Straight));
+            let mut ours = Unseeded(super::Script::new(super::RunMode::Plain));
             let ours = goldenscript::generate(&mut ours, &input).expect("it runs");
             if ours != theirs {
                 differing += 1;

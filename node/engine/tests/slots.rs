@@ -4,8 +4,8 @@ mod support;
 
 use proptest::prelude::*;
 use quoris_engine::slots::SlotSet;
-use quoris_engine::snapshot::{Loader, Unpacker};
-use quoris_engine::{Engine, Rng, SLOT_COUNT, Slot, SlotState, Work};
+use quoris_engine::snapshot::{Loader, RdbToCommands};
+use quoris_engine::{Engine, Rng, SLOT_COUNT, Slot, SlotState, WorkBudget};
 use support::generate::{commands, request};
 use support::reply::Reply;
 use support::session::Session;
@@ -16,25 +16,25 @@ const KEYS: [&str; 7] = ["a", "b", "c", "{t}d", "{t}e", "f", "g"];
 
 fn run(session: &mut Session, words: &[String]) -> Reply {
     let words: Vec<&[u8]> = words.iter().map(String::as_bytes).collect();
-    session.words(&words)
+    session.call(&words)
 }
 
-fn say(session: &mut Session, line: &str) -> String {
+fn run_line(session: &mut Session, line: &str) -> String {
     session.line(line, false).trim_end().to_string()
 }
 
 /// Applies a slot state change and returns the reply.
 fn change(session: &mut Session, change: &str, attempt: u64, slots: &SlotSet) -> String {
     let job = "07".repeat(20);
-    say(session, &format!("quoris.slots {change} {job} {attempt} {slots}"))
+    run_line(session, &format!("quoris.slots {change} {job} {attempt} {slots}"))
 }
 
-fn import(session: &mut Session, attempt: u64, parcel: &[u8]) -> Reply {
+fn import(session: &mut Session, attempt: u64, chunk: &[u8]) -> Reply {
     let (job, attempt) = ("07".repeat(20), attempt.to_string());
-    session.words(&[b"quoris.import", job.as_bytes(), attempt.as_bytes(), parcel])
+    session.call(&[b"quoris.import", job.as_bytes(), attempt.as_bytes(), chunk])
 }
 
-fn is_refused(reply: &Reply) -> bool {
+fn is_rejected(reply: &Reply) -> bool {
     matches!(reply, Reply::Error(text) if text.starts_with("TRYAGAIN") || text.contains("while slots are migrating"))
 }
 
@@ -84,34 +84,34 @@ fn fill(run: &mut impl FnMut(&[String]), count: usize) {
 }
 
 /// A migration between two engines, plus a reference engine that never migrates.
-struct World {
+struct Migration {
     source: Session,
     target: Session,
     /// A follower of the target shard.
     follower: Session,
-    whole: Session,
+    reference: Session,
     slots: SlotSet,
     attempt: u64,
     is_sealed: bool,
     random: Rng,
 }
 
-impl World {
-    fn new(seed: u64) -> World {
+impl Migration {
+    fn new(seed: u64) -> Migration {
         let mut random = Rng::new(seed);
         let mut slots = slots_of(KEYS.into_iter().filter(|_| random.below(2) == 0));
         slots.insert(Slot::of_key(b"{crowd}"));
         let [source, target, follower, whole] = [3, 3, 3, 3].map(Session::new);
         let (attempt, is_sealed) = (0, false);
-        World { source, target, follower, whole, slots, attempt, is_sealed, random }
+        Migration { source, target, follower, reference: whole, slots, attempt, is_sealed, random }
     }
 
     /// Runs a request on the source and, unless it is rejected there, on the reference engine.
     fn run(&mut self, words: &[String]) {
-        self.whole.seed = self.source.seed;
-        self.whole.now_ms = self.source.now_ms;
-        if !is_refused(&run(&mut self.source, words)) {
-            run(&mut self.whole, words);
+        self.reference.seed = self.source.seed;
+        self.reference.now_ms = self.source.now_ms;
+        if !is_rejected(&run(&mut self.source, words)) {
+            run(&mut self.reference, words);
         }
     }
 
@@ -119,7 +119,7 @@ impl World {
         self.source.now_ms += self.random.below(30) as u64;
         let db = self.random.below(40);
         if db < 3 {
-            (self.source.db, self.whole.db) = (db as u16, db as u16);
+            (self.source.db, self.reference.db) = (db as u16, db as u16);
         }
         let all = commands(&self.source.engine);
         let (container, command) = all[self.random.below(all.len())];
@@ -155,15 +155,15 @@ impl World {
 
     /// Exports and imports one chunk. Returns `true` if no keys remain.
     fn send(&mut self) -> bool {
-        let (mut parcel, mut work) = (Vec::new(), Work::of(1 + self.random.below(300)));
-        let exported = self.source.engine.export(JOB, &mut parcel, &mut work).expect("begun");
-        if !parcel.is_empty() {
+        let (mut chunk, mut work) = (Vec::new(), WorkBudget::with_limit(1 + self.random.below(300)));
+        let exported = self.source.engine.export(JOB, &mut chunk, &mut work).expect("begun");
+        if !chunk.is_empty() {
             for session in [&mut self.target, &mut self.follower] {
-                let reply = import(session, self.attempt, &parcel);
+                let reply = import(session, self.attempt, &chunk);
                 assert!(matches!(reply, Reply::Integer(1..)), "{reply:?}");
             }
         }
-        assert_eq!(say(&mut self.target, "DBSIZE"), "(integer) 0", "staged keys are invisible");
+        assert_eq!(run_line(&mut self.target, "DBSIZE"), "(integer) 0", "staged keys are invisible");
         exported.keys_left == 0
     }
 
@@ -196,7 +196,7 @@ impl World {
             } else {
                 (&self.source, &self.target)
             };
-            assert_eq!(here.engine.slot_digest(slot), self.whole.engine.slot_digest(slot));
+            assert_eq!(here.engine.slot_digest(slot), self.reference.engine.slot_digest(slot));
             assert_eq!(there.engine.slot_digest(slot), 0, "{slot:?} has exactly one owner");
         }
         restart(&mut self.follower);
@@ -208,14 +208,14 @@ impl World {
 /// restored engine.
 fn restart(session: &mut Session) {
     session.engine.snapshot();
-    while !session.engine.purge(&mut Work::of(10)) {}
+    while !session.engine.purge(&mut WorkBudget::with_limit(10)) {}
     session.restart();
 }
 
 /// Loads an engine from an incrementally written snapshot.
 fn restore(body: &[u8]) -> Engine {
-    let mut loader = Loader::of_state();
-    loader.take(body).expect("a snapshot");
+    let mut loader = Loader::headerless();
+    loader.push(body).expect("a snapshot");
     loader.finish().expect("a complete snapshot")
 }
 
@@ -227,8 +227,8 @@ proptest! {
     })]
 
     #[test]
-    fn both_sides_together_have_what_one_would_have(seed: u64) {
-        let mut world = World::new(seed);
+    fn source_and_target_together_match_unmigrated_engine(seed: u64) {
+        let mut world = Migration::new(seed);
         if world.random.below(2) == 0 {
             fill(&mut |words| world.run(words), 1500);
         }
@@ -274,7 +274,7 @@ proptest! {
         world.finish();
         if let Some((digest, mut body)) = saving {
             while world.source.engine.write_snapshot(&mut body) {
-                world.source.engine.purge(&mut Work::of(100));
+                world.source.engine.purge(&mut WorkBudget::with_limit(100));
             }
             prop_assert_eq!(restore(&body).digest(), digest);
         }
@@ -283,22 +283,22 @@ proptest! {
 }
 
 #[test]
-fn big_values_leave_and_arrive_in_small_steps() {
+fn large_values_migrate_in_bounded_steps() {
     const COUNT: usize = 20_000;
     const STEP: usize = 500;
-    let mut world = World::new(1);
+    let mut world = Migration::new(1);
     fill(&mut |words| drop(run(&mut world.source, words)), COUNT);
     let slots = slots_of(KEYS.into_iter().chain(["{crowd}"]));
     for session in [&mut world.target, &mut world.follower] {
         assert_eq!(change(session, "stage", 1, &slots), "OK");
     }
     world.source.engine.begin_export(JOB, slots.clone());
-    let (mut steps, mut most) = (0, 0);
+    let (mut steps, mut max_work) = (0, 0);
     loop {
-        let (mut parcel, mut work) = (Vec::new(), Work::of(STEP));
-        let exported = world.source.engine.export(JOB, &mut parcel, &mut work).expect("begun");
-        assert!(matches!(import(&mut world.target, 1, &parcel), Reply::Integer(_)));
-        (steps, most) = (steps + 1, most.max(work.done()));
+        let (mut chunk, mut work) = (Vec::new(), WorkBudget::with_limit(STEP));
+        let exported = world.source.engine.export(JOB, &mut chunk, &mut work).expect("begun");
+        assert!(matches!(import(&mut world.target, 1, &chunk), Reply::Integer(_)));
+        (steps, max_work) = (steps + 1, max_work.max(work.used()));
         // A snapshot may contain a partially imported value.
         if steps % 50 == 0 {
             world.target.restart();
@@ -308,7 +308,7 @@ fn big_values_leave_and_arrive_in_small_steps() {
         }
     }
     assert!(steps > 200, "{steps} steps");
-    assert!(most < STEP + 2600, "a step of {most}: more than one part over the limit");
+    assert!(max_work < STEP + 2600, "a step of {max_work}: more than one part over the limit");
     for slot in slots.iter() {
         let digests = [&world.source, &world.target].map(|it| it.engine.slot_digest(slot));
         assert_eq!(digests[0], digests[1]);
@@ -316,28 +316,28 @@ fn big_values_leave_and_arrive_in_small_steps() {
 }
 
 #[test]
-fn a_big_value_that_keeps_changing_waits_for_the_seal() {
+fn frequently_modified_large_value_waits_for_seal() {
     let (mut source, slots) = (Session::new(1), slots_of(["a", "b"]));
     many(&mut |words| drop(run(&mut source, words)), 20_000, "SADD a", |n| format!("member-{n}"));
-    say(&mut source, "SET b 1");
+    run_line(&mut source, "SET b 1");
     source.engine.begin_export(JOB, slots.clone());
     let mut target = Session::new(1);
     assert_eq!(change(&mut target, "stage", 1, &slots), "OK");
     let mut send = |source: &mut Session| {
-        let mut parcel = Vec::new();
-        let exported = source.engine.export(JOB, &mut parcel, &mut Work::of(1000)).expect("begun");
-        if !parcel.is_empty() {
-            assert!(matches!(import(&mut target, 1, &parcel), Reply::Integer(1..)));
+        let mut chunk = Vec::new();
+        let exported = source.engine.export(JOB, &mut chunk, &mut WorkBudget::with_limit(1000)).expect("begun");
+        if !chunk.is_empty() {
+            assert!(matches!(import(&mut target, 1, &chunk), Reply::Integer(1..)));
         }
-        (exported, parcel.len())
+        (exported, chunk.len())
     };
     let mut waits = 0;
     for n in 0..200 {
-        say(&mut source, &format!("SADD a another-{n}"));
+        run_line(&mut source, &format!("SADD a another-{n}"));
         let (exported, len) = send(&mut source);
         assert!(exported.keys_left > 0);
         if len == 0 {
-            assert_eq!((exported.keys_left, exported.is_walked), (1, true));
+            assert_eq!((exported.keys_left, exported.is_first_pass_done), (1, true));
             assert_eq!(exported.bytes_held, exported.bytes_left);
             waits += 1;
         }
@@ -350,14 +350,14 @@ fn a_big_value_that_keeps_changing_waits_for_the_seal() {
 }
 
 #[test]
-fn what_is_sealed_or_gone_is_refused_everywhere() {
+fn sealed_and_dropped_slots_reject_all_access() {
     let mut session = Session::new(1);
     for line in ["SET a 1", "SET b 2", "SADD {a}s x", "EVAL 'return 1' 0"] {
-        say(&mut session, line);
+        run_line(&mut session, line);
     }
     let slots = slots_of(["a"]);
     assert_eq!(change(&mut session, "seal", 1, &slots), "OK");
-    let refused = "(error) TRYAGAIN The slot is moving to another shard";
+    let rejection = "(error) TRYAGAIN The slot is moving to another shard";
     for line in [
         "GET a",
         "SET a 2",
@@ -372,8 +372,8 @@ fn what_is_sealed_or_gone_is_refused_everywhere() {
         "FLUSHDB",
         "FLUSHALL",
     ] {
-        let reply = say(&mut session, line);
-        assert!(reply.contains(&refused[8..]), "{line}: {reply}");
+        let reply = run_line(&mut session, line);
+        assert!(reply.contains(&rejection[8..]), "{line}: {reply}");
     }
     for (line, reply) in [
         ("GET b", "\"2\""),
@@ -381,39 +381,39 @@ fn what_is_sealed_or_gone_is_refused_everywhere() {
         ("DBSIZE", "(integer) 3"),
         ("quoris.expire a b", "(integer) 0"),
     ] {
-        assert_eq!(say(&mut session, line), reply, "{line}");
+        assert_eq!(run_line(&mut session, line), reply, "{line}");
     }
     session.restart();
     assert_eq!(change(&mut session, "drop", 1, &slots), "OK");
-    assert_eq!(say(&mut session, "GET a"), refused);
-    assert_eq!(say(&mut session, "KEYS *"), "1) \"b\"");
-    assert_eq!(say(&mut session, "FLUSHALL"), "OK");
+    assert_eq!(run_line(&mut session, "GET a"), rejection);
+    assert_eq!(run_line(&mut session, "KEYS *"), "1) \"b\"");
+    assert_eq!(run_line(&mut session, "FLUSHALL"), "OK");
     assert_eq!(session.engine.keyspace().slots().state(Slot::of_key(b"a")), SlotState::Dropped);
 }
 
 #[test]
-fn nobody_sees_or_touches_what_is_arriving() {
+fn staged_keys_are_invisible() {
     let (mut source, mut target) = (Session::new(1), Session::new(2));
     let slots = slots_of(["a"]);
     for line in ["SET a 1 PX 10", "HSET {a}h f v", "SET {a}s 1"] {
-        say(&mut source, line);
+        run_line(&mut source, line);
     }
     for line in ["SET b 2", "SET c 3 PX 10"] {
-        say(&mut target, line);
+        run_line(&mut target, line);
     }
     assert_eq!(change(&mut target, "stage", 1, &slots), "OK");
     source.engine.begin_export(JOB, slots.clone());
-    let mut parcel = Vec::new();
-    let exported = source.engine.export(JOB, &mut parcel, &mut Work::of(1000)).expect("begun");
-    assert_eq!((exported.keys_sent, exported.keys_left, exported.is_walked), (3, 0, true));
-    assert_eq!(import(&mut target, 1, &parcel), Reply::Integer(4), "three keys and one database record");
+    let mut chunk = Vec::new();
+    let exported = source.engine.export(JOB, &mut chunk, &mut WorkBudget::with_limit(1000)).expect("begun");
+    assert_eq!((exported.keys_sent, exported.keys_left, exported.is_first_pass_done), (3, 0, true));
+    assert_eq!(import(&mut target, 1, &chunk), Reply::Integer(4), "three keys and one database record");
     target.restart();
     target.now_ms += 100;
     let found = target.engine.find_expired(
         target.now_ms,
         100,
-        &mut quoris_engine::ExpiryPlace::default(),
-        &mut Work::of(1000),
+        &mut quoris_engine::ExpiryCursor::default(),
+        &mut WorkBudget::with_limit(1000),
     );
     assert_eq!(found.keys, [(0, b"c".to_vec())]);
     for (line, reply) in [
@@ -422,54 +422,54 @@ fn nobody_sees_or_touches_what_is_arriving() {
         ("SCAN 0 COUNT 1000", "1) \"0\"\n2) 1) \"b\""),
         ("KEYS {a}*", "(empty array)"),
     ] {
-        assert_eq!(say(&mut target, line), reply, "{line}");
+        assert_eq!(run_line(&mut target, line), reply, "{line}");
     }
     for _ in 0..50 {
-        assert_eq!(say(&mut target, "RANDOMKEY"), "\"b\"");
+        assert_eq!(run_line(&mut target, "RANDOMKEY"), "\"b\"");
     }
-    assert!(say(&mut target, "SWAPDB 0 1").contains("while slots are migrating"));
-    assert_eq!(say(&mut target, "FLUSHALL"), "OK");
-    assert_eq!(say(&mut target, "DBSIZE"), "(integer) 0");
+    assert!(run_line(&mut target, "SWAPDB 0 1").contains("while slots are migrating"));
+    assert_eq!(run_line(&mut target, "FLUSHALL"), "OK");
+    assert_eq!(run_line(&mut target, "DBSIZE"), "(integer) 0");
     assert_eq!(target.engine.keyspace().database(0).slot_len(Slot::of_key(b"a")), 0);
     assert_eq!(change(&mut target, "serve", 1, &slots), "OK");
-    assert_eq!(say(&mut target, "DBSIZE"), "(integer) 3");
-    assert_eq!(say(&mut target, "GET {a}s"), "\"1\"");
-    assert_eq!(say(&mut target, "GET a"), "(nil)", "the key has expired");
+    assert_eq!(run_line(&mut target, "DBSIZE"), "(integer) 3");
+    assert_eq!(run_line(&mut target, "GET {a}s"), "\"1\"");
+    assert_eq!(run_line(&mut target, "GET a"), "(nil)", "the key has expired");
 }
 
 #[test]
-fn the_requests_of_a_file_leave_out_what_had_not_arrived() {
+fn unpacked_snapshot_omits_staged_keys() {
     let (mut source, mut target) = (Session::new(1), Session::new(2));
-    say(&mut source, "SET a 1");
-    say(&mut target, "SET b 2");
+    run_line(&mut source, "SET a 1");
+    run_line(&mut target, "SET b 2");
     let slots = slots_of(["a"]);
     assert_eq!(change(&mut target, "stage", 1, &slots), "OK");
     source.engine.begin_export(JOB, slots);
-    let mut parcel = Vec::new();
-    source.engine.export(JOB, &mut parcel, &mut Work::of(1000));
-    import(&mut target, 1, &parcel);
-    let (mut unpacker, mut requests) = (Unpacker::default(), Vec::new());
-    unpacker.take(&target.engine.snapshot(), &mut requests).expect("a file");
+    let mut chunk = Vec::new();
+    source.engine.export(JOB, &mut chunk, &mut WorkBudget::with_limit(1000));
+    import(&mut target, 1, &chunk);
+    let (mut unpacker, mut requests) = (RdbToCommands::default(), Vec::new());
+    unpacker.push(&target.engine.snapshot(), &mut requests).expect("a file");
     unpacker.finish(&mut requests).expect("all of it");
     let requests = String::from_utf8_lossy(&requests);
     assert!(requests.contains("\r\nb\r\n") && !requests.contains("\r\na\r\n"), "{requests}");
 }
 
 #[test]
-fn emptied_slots_are_dropped_in_steps_and_counted_out() {
+fn dropped_slots_are_purged_in_bounded_steps() {
     let mut session = Session::new(1);
     for n in 0..3000 {
-        say(&mut session, &format!("SET {{tag}}{n} value EX 100"));
-        say(&mut session, &format!("SET {n} value"));
+        run_line(&mut session, &format!("SET {{tag}}{n} value EX 100"));
+        run_line(&mut session, &format!("SET {n} value"));
     }
     let all: SlotSet = (0..SLOT_COUNT as u16).filter_map(Slot::new).collect();
     assert_eq!(change(&mut session, "seal", 1, &all), "OK");
     assert_eq!(change(&mut session, "drop", 1, &all), "OK");
     let (mut steps, mut longest) = (0, 0);
     loop {
-        let mut work = Work::of(100);
+        let mut work = WorkBudget::with_limit(100);
         let is_over = session.engine.purge(&mut work);
-        (steps, longest) = (steps + 1, longest.max(work.done()));
+        (steps, longest) = (steps + 1, longest.max(work.used()));
         if is_over {
             break;
         }
@@ -480,30 +480,30 @@ fn emptied_slots_are_dropped_in_steps_and_counted_out() {
 }
 
 #[test]
-fn bytes_that_are_no_parcel_are_refused() {
+fn corrupt_chunks_are_rejected() {
     let (mut source, slots) = (Session::new(1), slots_of(["a"]));
     for line in ["SET a 1", "RPUSH {a}l 1 2 3", "HSET {a}h f v g w", "XADD {a}x 1-1 f v"] {
-        say(&mut source, line);
+        run_line(&mut source, line);
     }
     source.engine.begin_export(JOB, slots.clone());
-    let mut parcel = Vec::new();
-    source.engine.export(JOB, &mut parcel, &mut Work::of(1000));
+    let mut chunk = Vec::new();
+    source.engine.export(JOB, &mut chunk, &mut WorkBudget::with_limit(1000));
     let mut target = Session::new(2);
     assert_eq!(
-        import(&mut target, 1, &parcel),
+        import(&mut target, 1, &chunk),
         Reply::Error("ERR no slot is staged for this attempt".into())
     );
     assert_eq!(change(&mut target, "stage", 1, &slots), "OK");
     let mut random = Rng::new(5);
-    for at in 0..parcel.len() {
-        let cut = import(&mut target, 1, &parcel[..at]);
+    for at in 0..chunk.len() {
+        let cut = import(&mut target, 1, &chunk[..at]);
         assert!(matches!(cut, Reply::Error(_) | Reply::Integer(_)), "{at} bytes: {cut:?}");
         for _ in 0..20 {
-            let mut damaged = parcel.clone();
+            let mut damaged = chunk.clone();
             damaged[at] = random.below(256) as u8;
             import(&mut target, 1, &damaged);
         }
     }
-    assert!(matches!(import(&mut target, 1, &parcel), Reply::Integer(5..)));
+    assert!(matches!(import(&mut target, 1, &chunk), Reply::Integer(5..)));
     target.restart();
 }

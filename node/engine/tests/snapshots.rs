@@ -3,7 +3,7 @@
 mod support;
 
 use proptest::prelude::*;
-use quoris_engine::snapshot::{Loader, Unpacker};
+use quoris_engine::snapshot::{Loader, RdbToCommands};
 use quoris_engine::{Engine, Interests, RdbError, Rng, SLOT_COUNT, Slot};
 use support::generate::{commands, request};
 use support::session::Session;
@@ -13,7 +13,7 @@ const KEYS: [&str; 7] = ["a", "b", "c", "{t}d", "{t}e", "f", "g"];
 
 fn run(session: &mut Session, words: &[String]) {
     let words: Vec<&[u8]> = words.iter().map(String::as_bytes).collect();
-    session.words(&words);
+    session.call(&words);
 }
 
 /// Runs `start` with the arguments `each(n)` for 8000 values of `n`, in batches of 1000.
@@ -27,7 +27,7 @@ fn many(session: &mut Session, start: &[&str], each: impl Fn(usize) -> Vec<Strin
 
 /// Returns a session with many small keys, and with values large enough to be written in several
 /// chunks at the keys that random requests use.
-fn crowded() -> Session {
+fn populated_session() -> Session {
     let mut session = Session::new(3);
     many(&mut session, &["RPUSH", "a"], |n| vec![format!("element-{n}")]);
     many(&mut session, &["SADD", "b"], |n| vec![format!("member-{n}")]);
@@ -48,10 +48,10 @@ fn crowded() -> Session {
 
 /// Loads an engine from an incrementally written snapshot.
 fn restore(body: &[u8]) -> Result<Engine, RdbError> {
-    let mut loader = Loader::of_state();
+    let mut loader = Loader::headerless();
     // Use small chunks so that records are split at arbitrary offsets.
-    for bite in body.chunks(1013) {
-        loader.take(bite)?;
+    for chunk in body.chunks(1013) {
+        loader.push(chunk)?;
     }
     loader.finish()
 }
@@ -66,7 +66,7 @@ fn finish_digest(engine: &mut Engine) -> u128 {
 }
 
 /// Applies a few random commands.
-fn disturb(session: &mut Session, random: &mut Rng) {
+fn mutate_randomly(session: &mut Session, random: &mut Rng) {
     for _ in 0..random.below(4) {
         session.now_ms += random.below(50) as u64;
         let all = commands(&session.engine);
@@ -102,15 +102,15 @@ proptest! {
     })]
 
     #[test]
-    fn what_changes_meanwhile_is_saved_as_it_was(seed: u64) {
-        let (mut session, mut random) = (crowded(), Rng::new(seed));
+    fn snapshot_ignores_concurrent_writes(seed: u64) {
+        let (mut session, mut random) = (populated_session(), Rng::new(seed));
         for round in 0..3 {
             let (before, mut body) = (session.engine.digest(), Vec::new());
             session.engine.begin_snapshot(false);
             let mut steps = 0;
             while session.engine.write_snapshot(&mut body) {
                 steps += 1;
-                disturb(&mut session, &mut random);
+                mutate_randomly(&mut session, &mut random);
             }
             prop_assert!(round > 0 || steps > 50, "{} steps are too few for a meaningful test", steps);
             let restored = restore(&body).expect("a snapshot");
@@ -119,8 +119,8 @@ proptest! {
     }
 
     #[test]
-    fn a_digest_in_steps_is_that_of_the_moment_it_began(seed: u64) {
-        let (mut session, mut random) = (crowded(), Rng::new(seed));
+    fn incremental_digest_ignores_concurrent_writes(seed: u64) {
+        let (mut session, mut random) = (populated_session(), Rng::new(seed));
         for round in 0..2 {
             let (before, mut buffer) = (session.engine.digest(), Vec::new());
             session.engine.begin_digest();
@@ -131,7 +131,7 @@ proptest! {
                     break digest;
                 }
                 steps += 1;
-                disturb(&mut session, &mut random);
+                mutate_randomly(&mut session, &mut random);
             };
             prop_assert!(round > 0 || steps > 50, "{} steps are too few for a meaningful test", steps);
             prop_assert_eq!(digest, before);
@@ -141,8 +141,8 @@ proptest! {
 }
 
 #[test]
-fn digests_and_snapshots_follow_each_other() {
-    let mut session = crowded();
+fn digests_and_snapshots_can_alternate() {
+    let mut session = populated_session();
     let before = session.engine.digest();
     for _ in 0..2 {
         session.engine.begin_digest();
@@ -155,24 +155,24 @@ fn digests_and_snapshots_follow_each_other() {
 }
 
 #[test]
-fn a_step_writes_little_whatever_the_state_looks_like() {
-    let mut session = crowded();
+fn snapshot_steps_are_bounded() {
+    let mut session = populated_session();
     many(&mut session, &["MSET"], |n| vec![format!("gone:{n}"), "x".repeat(500)]);
     session.engine.begin_snapshot(false);
     // Simulate a slow disk: many keys are deleted before the first snapshot step.
     many(&mut session, &["DEL"], |n| vec![format!("gone:{n}")]);
-    assert!((4_000_000..6_000_000).contains(&session.engine.aside_bytes()));
-    let (mut longest, mut goes_on) = (0, true);
-    while goes_on {
+    assert!((4_000_000..6_000_000).contains(&session.engine.pre_image_bytes()));
+    let (mut longest, mut has_more) = (0, true);
+    while has_more {
         let mut step = Vec::new();
-        goes_on = session.engine.write_snapshot(&mut step);
+        has_more = session.engine.write_snapshot(&mut step);
         longest = longest.max(step.len());
     }
     assert!(longest < 400_000, "{longest} bytes at once");
 }
 
 #[test]
-fn a_damaged_or_cut_snapshot_is_refused() {
+fn corrupt_or_truncated_snapshot_is_rejected() {
     let mut session = Session::new(3);
     many(&mut session, &["SADD", "b"], |n| vec![format!("member-{n}")]);
     let whole = session.engine.snapshot();
@@ -186,14 +186,14 @@ fn a_damaged_or_cut_snapshot_is_refused() {
 }
 
 #[test]
-fn the_requests_of_a_file_make_what_is_in_it() {
-    let mut session = crowded();
+fn unpacked_requests_reproduce_snapshot() {
+    let mut session = populated_session();
     run(&mut session, &["SELECT".into(), "3".into()]);
     run(&mut session, &["SET".into(), "a".into(), "1".into(), "EX".into(), "9".into()]);
-    let (mut unpacker, mut requests, mut count) = (Unpacker::default(), Vec::new(), 0);
+    let (mut unpacker, mut requests, mut count) = (RdbToCommands::default(), Vec::new(), 0);
     let whole = session.engine.snapshot();
-    for bite in whole.chunks(1013) {
-        count += unpacker.take(bite, &mut requests).expect("a file");
+    for chunk in whole.chunks(1013) {
+        count += unpacker.push(chunk, &mut requests).expect("a file");
     }
     count += unpacker.finish(&mut requests).expect("all of it");
     assert_eq!(unpacker.position(), whole.len() as u64, "including the checksum");
@@ -206,14 +206,14 @@ fn the_requests_of_a_file_make_what_is_in_it() {
         let digests = (copy.engine.slot_digest(slot), session.engine.slot_digest(slot));
         assert_eq!(digests.0, digests.1, "{slot:?}");
     }
-    let mut cut = Unpacker::default();
-    cut.take(&whole[..whole.len() / 2], &mut requests).expect("its beginning");
+    let mut cut = RdbToCommands::default();
+    cut.push(&whole[..whole.len() / 2], &mut requests).expect("its beginning");
     assert_eq!(cut.finish(&mut requests), Err(RdbError::Truncated));
 }
 
 #[test]
-fn a_whole_snapshot_may_be_taken_while_another_is_written() {
-    let mut session = crowded();
+fn full_snapshot_cancels_incremental_snapshot() {
+    let mut session = populated_session();
     let digest = session.engine.digest();
     session.engine.begin_snapshot(false);
     session.engine.write_snapshot(&mut Vec::new());

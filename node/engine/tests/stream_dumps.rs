@@ -19,15 +19,15 @@ const CONSUMERS: [&str; 2] = ["alice", "bobby"];
 struct Oracle(TcpStream);
 
 impl Oracle {
-    fn words(&mut self, words: &[&[u8]]) -> Reply {
+    fn call(&mut self, words: &[&[u8]]) -> Reply {
         let mut request = Vec::new();
         encode_command(&mut request, words.iter().copied());
         self.0.write_all(&request).expect("the oracle listens");
-        let (mut bytes, mut piece) = (Vec::new(), [0; 8192]);
+        let (mut bytes, mut chunk) = (Vec::new(), [0; 8192]);
         loop {
-            let len = self.0.read(&mut piece).expect("the oracle answers");
+            let len = self.0.read(&mut chunk).expect("the oracle answers");
             assert!(len > 0, "the oracle closed the connection");
-            bytes.extend_from_slice(&piece[..len]);
+            bytes.extend_from_slice(&chunk[..len]);
             if let Ok(reply) = std::panic::catch_unwind(|| Reply::decode(&bytes).0) {
                 return reply;
             }
@@ -35,12 +35,12 @@ impl Oracle {
     }
 
     fn line(&mut self, line: &str) -> Reply {
-        self.words(&line.split(' ').map(str::as_bytes).collect::<Vec<_>>())
+        self.call(&line.split(' ').map(str::as_bytes).collect::<Vec<_>>())
     }
 }
 
 fn ours(session: &mut Session, line: &str) -> Reply {
-    session.words(&line.split(' ').map(str::as_bytes).collect::<Vec<_>>())
+    session.call(&line.split(' ').map(str::as_bytes).collect::<Vec<_>>())
 }
 
 /// Generates commands that build a stream with gaps, differently shaped nodes, groups, consumers
@@ -67,12 +67,12 @@ fn history(rng: &mut Rng) -> Vec<String> {
 }
 
 /// Queries whose replies must match on both sides. None of them returns times.
-const QUESTIONS: [&str; 4] =
+const QUERIES: [&str; 4] =
     ["XRANGE s - +", "XREVRANGE s + - COUNT 7", "XINFO STREAM s", "XPENDING s g"];
 
 fn compare(session: &mut Session, oracle: &mut Oracle, seed: u64) {
-    for question in QUESTIONS {
-        let (mut our, mut their) = (ours(session, question), oracle.line(question));
+    for query in QUERIES {
+        let (mut our, mut their) = (ours(session, query), oracle.line(query));
         if let (Reply::Array(our), Reply::Array(their)) = (&mut our, &mut their) {
             // The radix tree node count is specific to Redis's implementation.
             let name = |reply: &Reply| *reply == Reply::Bulk(b"radix-tree-nodes".to_vec());
@@ -81,7 +81,7 @@ fn compare(session: &mut Session, oracle: &mut Oracle, seed: u64) {
                 their.remove(at + 1);
             }
         }
-        assert_eq!(our, their, "seed {seed}: {question}");
+        assert_eq!(our, their, "seed {seed}: {query}");
     }
 }
 
@@ -120,7 +120,7 @@ fn bulk(reply: Reply) -> Vec<u8> {
 }
 
 #[test]
-fn streams_move_both_ways() {
+fn streams_round_trip_through_redis() {
     let Ok(address) = std::env::var("ORACLE") else { return };
     let mut oracle = Oracle(TcpStream::connect(address).expect("the oracle listens"));
     for seed in 0..60 {
@@ -133,15 +133,15 @@ fn streams_move_both_ways() {
         }
         compare(&mut session, &mut oracle, seed);
         let payload = bulk(oracle.line("DUMP s"));
-        session.words(&[b"RESTORE", b"s", b"0", &payload, b"REPLACE"]);
+        session.call(&[b"RESTORE", b"s", b"0", &payload, b"REPLACE"]);
         compare(&mut session, &mut oracle, seed);
         let payload = for_7_0(&bulk(ours(&mut session, "DUMP s")));
-        let reply = oracle.words(&[b"RESTORE", b"s", b"0", &payload, b"REPLACE"]);
+        let reply = oracle.call(&[b"RESTORE", b"s", b"0", &payload, b"REPLACE"]);
         assert_eq!(reply, Reply::Simple("OK".into()), "seed {seed}");
         compare(&mut session, &mut oracle, seed);
         // Node boundaries are preserved, so approximate trimming still agrees.
-        for most in [180, 90, 20, 0] {
-            let line = format!("XTRIM s MAXLEN ~ {most}");
+        for max_len in [180, 90, 20, 0] {
+            let line = format!("XTRIM s MAXLEN ~ {max_len}");
             assert_eq!(ours(&mut session, &line), oracle.line(&line), "seed {seed}: {line}");
         }
         compare(&mut session, &mut oracle, seed);

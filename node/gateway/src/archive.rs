@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use quoris_config::Config;
 use quoris_config::table::DIRECTIVES;
-use quoris_engine::access::Wording;
+use quoris_engine::acl::RuleFormat;
 use quoris_storage::{Watermark, Watermarks};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -29,7 +29,7 @@ const STEP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Runs until it is dropped. Returns at once without `archive-dir`.
 pub(crate) async fn run(gateway: Rc<Gateway>) {
-    if gateway.shard.group().archiving().is_some() {
+    if gateway.shard.group().archive_status().is_some() {
         tokio::join!(write_watermarks(&gateway), log_config(&gateway), flush(&gateway));
     }
 }
@@ -53,7 +53,7 @@ async fn log_config(gateway: &Gateway) {
     let mut logged = None;
     loop {
         let current = Some((group.term(), gateway.users.version(), gateway.changed_settings()));
-        if group.is_leader() && gateway.shard.is_fit() && current != logged {
+        if group.is_leader() && gateway.shard.can_serve() && current != logged {
             let text = gateway.cluster_config();
             if timeout(STEP_TIMEOUT, gateway.shard.log_cluster_config(&text)).await == Ok(true) {
                 logged = current;
@@ -82,8 +82,8 @@ async fn flush(gateway: &Gateway) {
 impl Gateway {
     /// Brings the archive up to date before a shutdown, within a few seconds at most.
     pub async fn finish_archive(&self) {
-        let Some(group) = self.shard.joined().map(|group| group.clone()) else { return };
-        if group.archiving().is_some() && self.is_in_use() {
+        let Some(group) = self.shard.try_group().map(|group| group.clone()) else { return };
+        if group.archive_status().is_some() && self.is_in_use() {
             let _ = timeout(STEP_TIMEOUT, group.flush_archive()).await;
             let _ = timeout(STEP_TIMEOUT, self.advance_watermark(&mut Vec::new())).await;
             let _ = timeout(STEP_TIMEOUT, group.flush_archive()).await;
@@ -93,8 +93,8 @@ impl Gateway {
     /// False for a new, empty node. It is probably about to join a cluster under another shard ID, and
     /// should not leave a directory in the archive.
     fn is_in_use(&self) -> bool {
-        let archived = self.shard.group().archiving().and_then(|archiving| archiving.last);
-        !self.cluster().is_alone() || archived.is_some() || self.shard.key_count() > 0
+        let archived = self.shard.group().archive_status().and_then(|archiving| archiving.last);
+        !self.cluster().is_single_node() || archived.is_some() || self.shard.key_count() > 0
     }
 
     /// The last applied index, which includes every write acknowledged before the call. `None` unless
@@ -116,7 +116,7 @@ impl Gateway {
         }
         let Some(index) = self.read_index().await else { return Ok(()) };
         // The new watermark is useless until its index is archived, so keep the newest usable one.
-        let archived = group.archiving().and_then(|archiving| archiving.last);
+        let archived = group.archive_status().and_then(|archiving| archiving.last);
         let usable = marks.iter().rfind(|mark| mark.index < index && Some(mark.index) <= archived);
         *marks = usable.copied().into_iter().chain([Watermark { index, time_ms }]).collect();
         let cluster = self.identity.cluster.clone();
@@ -134,7 +134,7 @@ impl Gateway {
     pub(crate) fn cluster_config(&self) -> Vec<u8> {
         let head = format!("version {}\n{}", self.users.version(), self.changed_settings());
         let mut text = head.into_bytes();
-        for line in self.users.roster().lines(Wording::Exact) {
+        for line in self.users.acl_table().lines(RuleFormat::Exact) {
             text.extend_from_slice(&line);
             text.push(b'\n');
         }

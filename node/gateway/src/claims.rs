@@ -20,7 +20,7 @@ use tokio::time::{Instant, sleep};
 use crate::gateway::Gateway;
 use crate::metrics::host_and_port;
 use crate::migrate::Target;
-use crate::registry::Entry;
+use crate::registry::CommandEntry;
 
 /// Mean time between attempts on a closed port. It does not back off, because it bounds how long a
 /// node without `cluster-require-join` accepts writes, and a refused connection costs little.
@@ -31,13 +31,13 @@ const ANSWERED_INTERVAL: Duration = Duration::from_secs(2);
 impl Gateway {
     /// Fails with `CLUSTERDOWN` if this node has yet to join its cluster, or was removed from it.
     pub(crate) fn check_membership(&self) -> Result {
-        self.shard.cluster().refusal().map_or(Ok(()), |text| Err(CommandError::fixed(text)))
+        self.shard.cluster().membership_error().map_or(Ok(()), |text| Err(CommandError::fixed(text)))
     }
 
     /// Whether a request is `CLUSTER CLAIM` with a proof of the default user's password, and that user
     /// may run it. Such a request needs no authentication.
     #[cold]
-    pub(crate) fn is_proven_claim(&self, entry: &Entry, args: &Args<'_>) -> bool {
+    pub(crate) fn is_proven_claim(&self, entry: &CommandEntry, args: &Args<'_>) -> bool {
         if args.len() < 4 || entry.full_name() != "cluster|claim" {
             return false;
         }
@@ -46,7 +46,7 @@ impl Gateway {
         let mut proofs =
             ports.into_iter().flat_map(|port| user.password_proofs(&proof_context(&args[2], port)));
         proofs.any(|proof| proof.as_bytes().ct_eq(&args[3]).into())
-            && user.rights.check((entry.number, entry.command), args).is_ok()
+            && user.permissions.check((entry.number, entry.command), args).is_ok()
     }
 }
 
@@ -57,7 +57,7 @@ pub(crate) async fn run(gateway: Rc<Gateway>) {
         let jitter = (gateway.entropy.next_u64() % 100) as f64 / 100.0;
         sleep(PROBE_INTERVAL.mul_f64(0.5 + jitter)).await;
         answered_at.retain(|_, at: &mut Instant| at.elapsed() < ANSWERED_INTERVAL);
-        let mut members = gateway.cluster().silent_members();
+        let mut members = gateway.cluster().unresponsive_members();
         members.retain(|member| member.port != 0 && !answered_at.contains_key(&member.id));
         let outcomes = join_all(members.iter().map(|member| probe(&gateway, member))).await;
         let answered = members.iter().zip(outcomes).filter(|(_, outcome)| outcome.is_ok());
@@ -71,19 +71,19 @@ async fn probe(gateway: &Gateway, member: &Node) -> Result {
     let timeout = gateway.cluster().timing().rpc_timeout();
     let mut server = Target::connect(&gateway.dial, address, timeout, &[]).await?;
     // The member itself is still standalone between its invitation and its first start as a member.
-    let invited = (!gateway.cluster().has_heard(member.id)).then(|| member.id.to_string());
-    let (id, cluster) = (server.ask(&[b"CLUSTER", b"MYID"]).await?, &gateway.identity.cluster);
+    let invited = (!gateway.cluster().has_seen_peer(member.id)).then(|| member.id.to_string());
+    let (id, cluster) = (server.call(&[b"CLUSTER", b"MYID"]).await?, &gateway.identity.cluster);
     if id.as_error().is_some_and(|error| error.starts_with("NOAUTH")) {
         for proof in proofs_for(gateway, member) {
             let mut claim = vec![&b"CLUSTER"[..], b"CLAIM", cluster.as_bytes(), proof.as_bytes()];
             claim.extend(invited.as_deref().map(str::as_bytes));
-            server.ask(&claim).await?;
+            server.call(&claim).await?;
         }
         return Ok(());
     }
     let Some(id) = id.as_bytes().filter(|_| id.as_error().is_none()) else { return Ok(()) };
     if invited.as_deref().map(str::as_bytes) != Some(id) {
-        server.ask(&[b"CLUSTER", b"CLAIM", cluster.as_bytes()]).await?;
+        server.call(&[b"CLUSTER", b"CLAIM", cluster.as_bytes()]).await?;
     }
     Ok(())
 }

@@ -15,9 +15,9 @@ use tokio::task::yield_now;
 use tokio::time::Instant;
 
 use crate::gateway::Gateway;
-use crate::gather::{Gathering, Situation, Verdict};
-use crate::session::{Ending, Session};
-use crate::turn::LARGE;
+use crate::group_commit::{GroupCommit, BatchLoad, Decision};
+use crate::session::{CloseState, Session};
+use crate::batch::LARGE_BATCH_BYTES;
 
 /// The sessions with pending output, and the flusher task's waker.
 #[derive(Default)]
@@ -27,13 +27,13 @@ pub(crate) struct Flusher {
     spare: RefCell<Vec<Rc<Session>>>,
     is_woken: Cell<bool>,
     waker: RefCell<Option<Waker>>,
-    pub(crate) gathering: Gathering,
+    pub(crate) group_commit: GroupCommit,
 }
 
 impl Flusher {
     /// Schedules the session's output to be sent.
     #[inline]
-    pub(crate) fn mark(&self, session: &Rc<Session>) {
+    pub(crate) fn mark_dirty(&self, session: &Rc<Session>) {
         if !session.dirty.replace(true) {
             self.dirty.borrow_mut().push(Rc::clone(session));
             self.wake();
@@ -58,9 +58,9 @@ impl Flusher {
 
 /// Runs the flusher until dropped.
 pub(crate) fn run(gateway: Rc<Gateway>) -> impl Future<Output = ()> {
-    let mut look = Box::pin(yield_now());
-    let mut looks = false;
-    let turns = poll_fn(move |cx| {
+    let mut repoll = Box::pin(yield_now());
+    let mut is_lingering = false;
+    let flushes = poll_fn(move |cx| {
         let flusher = &gateway.flusher;
         let mut waker = flusher.waker.borrow_mut();
         if waker.as_ref().is_none_or(|waker| !waker.will_wake(cx.waker())) {
@@ -71,69 +71,69 @@ pub(crate) fn run(gateway: Rc<Gateway>) -> impl Future<Output = ()> {
         if is_woken {
             gateway.propose_messages();
         }
-        if is_woken || looks {
-            let verdict = verdict(&gateway);
-            if verdict == Verdict::Close {
-                end_batch(&gateway);
+        if is_woken || is_lingering {
+            let decision = batch_decision(&gateway);
+            if decision == Decision::Propose {
+                propose_batch(&gateway);
             }
-            looks = verdict == Verdict::Look;
+            is_lingering = decision == Decision::Linger;
         }
         if is_woken {
-            gateway.stats.turns.set(gateway.stats.turns.get() + 1);
+            gateway.stats.event_loop_cycles.set(gateway.stats.event_loop_cycles.get() + 1);
             send(&gateway);
         }
-        if looks {
+        if is_lingering {
             // The clients that the batch is waiting for may need this CPU core to send.
             std::thread::yield_now();
-            look.set(yield_now());
-            let _ = look.as_mut().poll(cx);
+            repoll.set(yield_now());
+            let _ = repoll.as_mut().poll(cx);
         }
         Poll::<()>::Pending
     });
     // Disable cooperative scheduling: one flush may send to thousands of connections.
-    tokio::task::unconstrained(turns)
+    tokio::task::unconstrained(flushes)
 }
 
 /// Decides whether to propose the open batch now.
-fn verdict(gateway: &Gateway) -> Verdict {
-    let (mut turn, pending) = (gateway.turn.borrow_mut(), gateway.pending.borrow());
-    let (joined, bytes) = (turn.shares.len(), turn.payload_bytes());
+fn batch_decision(gateway: &Gateway) -> Decision {
+    let (mut open_batch, pending) = (gateway.open_batch.borrow_mut(), gateway.pending.borrow());
+    let (joined, bytes) = (open_batch.client_ranges.len(), open_batch.payload_bytes());
     if joined > 0 {
-        turn.received.get_or_insert_with(Instant::now);
+        open_batch.received.get_or_insert_with(Instant::now);
     }
-    let syncs = gateway.is_one_at_a_time();
-    if syncs && pending.len() > 0 && bytes < LARGE {
-        return Verdict::Keep;
+    let syncs = gateway.syncs_every_batch();
+    if syncs && pending.len() > 0 && bytes < LARGE_BATCH_BYTES {
+        return Decision::Defer;
     }
     // Without followers or fsync, a batch is so cheap that delaying it gains nothing.
     if joined == 0 || !(syncs || gateway.shard.has_followers()) {
-        return Verdict::Close;
+        return Decision::Propose;
     }
-    let sessions = || pending.batches().map(|batch| batch.shares.len()).sum();
-    let under_way = (pending.len() > 0).then(sessions);
-    gateway.flusher.gathering.verdict(&Situation { joined, bytes, under_way }, Instant::now)
+    let sessions = || pending.batches().map(|batch| batch.client_ranges.len()).sum();
+    let in_flight = (pending.len() > 0).then(sessions);
+    gateway.flusher.group_commit.decide(&BatchLoad { joined, bytes, in_flight }, Instant::now)
 }
 
 /// Proposes the open batch unless it is empty.
-pub(crate) fn end_batch(gateway: &Gateway) {
-    end_batch_at(gateway, gateway.shard.now_ms());
+pub(crate) fn propose_batch(gateway: &Gateway) {
+    propose_batch_at(gateway, gateway.shard.now_ms());
 }
 
 /// Like [`propose_batch`], with a shard time that the caller has just read.
-pub(crate) fn end_batch_at(gateway: &Gateway, now_ms: u64) {
-    let mut turn = gateway.turn.borrow_mut();
-    if turn.is_empty() {
+pub(crate) fn propose_batch_at(gateway: &Gateway, now_ms: u64) {
+    let mut open_batch = gateway.open_batch.borrow_mut();
+    if open_batch.is_empty() {
         return;
     }
     let mut pending = gateway.pending.borrow_mut();
-    gateway.flusher.gathering.closed(turn.shares.len());
-    gateway.shard.make_room(turn.payload_bytes(), turn.items.len());
-    let payload = turn.close();
-    turn.received.get_or_insert_with(Instant::now);
-    turn.times = gateway.observe.traces.proposed();
+    gateway.flusher.group_commit.on_proposed(open_batch.client_ranges.len());
+    gateway.shard.evict_for_batch(open_batch.payload_bytes(), open_batch.items.len());
+    let payload = open_batch.close();
+    open_batch.received.get_or_insert_with(Instant::now);
+    open_batch.times = gateway.instruments.traces.proposed();
     let fresh = pending.fresh();
-    let tag = pending.push(std::mem::replace(&mut *turn, fresh));
-    drop((turn, pending));
+    let tag = pending.push(std::mem::replace(&mut *open_batch, fresh));
+    drop((open_batch, pending));
     gateway.shard.propose_at(tag, payload, now_ms);
 }
 
@@ -144,28 +144,28 @@ fn send(gateway: &Gateway) {
     let mut dirty = flusher.dirty.replace(flusher.spare.take());
     for session in dirty.drain(..) {
         session.dirty.set(false);
-        if session.ending() == Ending::Now {
+        if session.close_state() == CloseState::Now {
             continue;
         }
-        if session.is_blocked() {
+        if session.is_write_blocked() {
             // Pub/sub messages keep accumulating even if the client does not read.
-            cut_off(gateway, &session, session.output_bytes());
-            gateway.weigh(&session);
+            enforce_output_limit(gateway, &session, session.output_bytes());
+            gateway.update_client_memory(&session);
             continue;
         }
         gateway.stats.sends.set(gateway.stats.sends.get() + 1);
         match session.send(&gateway.stats.bytes_out) {
             Poll::Ready(Ok(buffer)) => {
-                gateway.give_buffer(buffer);
+                gateway.recycle_buffer(buffer);
                 session.resume();
-                if session.ending() == Ending::AfterReply {
+                if session.close_state() == CloseState::AfterReply {
                     session.kill();
                 }
             }
             Poll::Ready(Err(_)) => session.kill(),
             Poll::Pending => {
-                cut_off(gateway, &session, session.output_bytes());
-                gateway.weigh(&session);
+                enforce_output_limit(gateway, &session, session.output_bytes());
+                gateway.update_client_memory(&session);
             }
         }
     }
@@ -173,7 +173,7 @@ fn send(gateway: &Gateway) {
 }
 
 /// Closes the client if `bytes` of unsent output exceed its `client-output-buffer-limit`.
-pub(crate) fn cut_off(gateway: &Gateway, session: &Session, bytes: usize) {
+pub(crate) fn enforce_output_limit(gateway: &Gateway, session: &Session, bytes: usize) {
     if exceeds_limit(gateway, session, bytes as u64) {
         let client = session.id;
         tracing::warn!(client, bytes, "closing a client over its output buffer limit");
@@ -185,14 +185,14 @@ pub(crate) fn cut_off(gateway: &Gateway, session: &Session, bytes: usize) {
 
 /// Checks the hard and soft output buffer limits, and tracks since when the soft limit is exceeded.
 fn exceeds_limit(gateway: &Gateway, session: &Session, bytes: u64) -> bool {
-    let class = if session.link.borrow().is_some() {
+    let class = if session.replica_link.borrow().is_some() {
         ClientClass::Replica
     } else if session.is_subscriber.get() {
         ClientClass::PubSub
     } else {
         ClientClass::Normal
     };
-    let limit = gateway.config.borrow().client_output_buffer_limit().of(class);
+    let limit = gateway.config.borrow().client_output_buffer_limit().for_class(class);
     if limit.hard_bytes > 0 && bytes > limit.hard_bytes {
         return true;
     }

@@ -12,13 +12,13 @@ use quoris_engine::{EvictionOrder, EvictionPolicy, Settings, SlotSet, Stamp};
 use quoris_resp::Limits;
 use quoris_shard::{Frontend, MemoryLimit, ShardOptions};
 
-use crate::applying::run;
+use crate::apply::run;
 use crate::flush;
 use crate::gateway::Gateway;
-use crate::session::{Ending, Hold};
+use crate::session::{CloseState, ParkReason};
 use crate::tracking::Writers;
-use crate::turn::Share;
-use crate::waits::Pause;
+use crate::batch::ClientRange;
+use crate::parking::Pause;
 
 impl Frontend for Gateway {
     fn options(&self) -> ShardOptions {
@@ -33,20 +33,20 @@ impl Frontend for Gateway {
     }
 
     fn data_bytes(&self) -> u64 {
-        self.observe.process().allocated().saturating_sub(self.passing_bytes() as u64)
+        self.instruments.process().allocated().saturating_sub(self.transient_bytes() as u64)
     }
 
     fn available_bytes(&self) -> u64 {
-        self.observe.process().available()
+        self.instruments.process().available()
     }
 
-    fn poll_free(&self, cx: &mut Context<'_>) -> Poll<()> {
+    fn poll_ready(&self, cx: &mut Context<'_>) -> Poll<()> {
         self.scripts.poll_free(cx)
     }
 
     /// A yielded script must see a stable state, and an upstream master controls its replica's
     /// data.
-    fn lets_change(&self) -> bool {
+    fn allows_background_writes(&self) -> bool {
         !self.scripts.is_running() && self.current_pause() == Pause::Off && !self.upstream.is_on()
     }
 
@@ -54,141 +54,141 @@ impl Frontend for Gateway {
         let gateway = &self;
         let ours = gateway.pending.borrow_mut().take(tag);
         let Some(batch) = ours else {
-            gateway.pending.borrow_mut().settle(tag);
+            gateway.pending.borrow_mut().resolve_in_doubt(tag);
             return false;
         };
         let (effects, writers) = gateway.traced(&batch, position, || run(gateway, stamp, &batch));
         if effects.charged > 0 {
-            gateway.shard.grew(effects.charged);
+            gateway.shard.record_growth(effects.charged);
         }
-        perform(gateway, effects, (Some(tag), stamp), &writers);
-        for share in &batch.shares {
-            share.session.last_write.set(Some(position.index));
-            settle(gateway, share);
+        handle_effects(gateway, effects, (Some(tag), stamp), &writers);
+        for range in &batch.client_ranges {
+            range.session.last_write.set(Some(position.index));
+            resume_after_batch(gateway, range);
         }
-        let joined = gateway.turn.borrow().shares.len();
-        gateway.flusher.gathering.answered(batch.shares.len(), joined);
+        let joined = gateway.open_batch.borrow().client_ranges.len();
+        gateway.flusher.group_commit.on_applied(batch.client_ranges.len(), joined);
         gateway.pending.borrow_mut().reuse(batch);
-        gateway.waits.resume_in_flight();
+        gateway.parked.resume_in_flight();
         gateway.flusher.wake();
         true
     }
 
     fn applied(&self, effects: Effects, tag: Option<u64>, stamp: Stamp) {
-        perform(self, effects, (tag, stamp), &Writers::new());
-        self.waits.resume_in_flight();
+        handle_effects(self, effects, (tag, stamp), &Writers::new());
+        self.parked.resume_in_flight();
     }
 
     fn state_replaced(&self) {
         self.restart_replicas();
-        self.all_watched_changed();
+        self.mark_all_watchers();
         self.invalidate_all();
-        self.waited_databases_changed();
-        self.try_ready();
+        self.signal_all_keys_ready();
+        self.serve_ready_keys();
     }
 
-    fn look_again(&self) {
-        self.waits.resume_leaderless();
+    fn retry_parked(&self) {
+        self.parked.resume_leaderless();
     }
 
-    fn follow(&self, settings: &Settings) -> Vec<&'static str> {
+    fn sync_settings(&self, settings: &Settings) -> Vec<&'static str> {
         let mut config = self.config.borrow_mut();
-        let mut news = Vec::new();
+        let mut changed = Vec::new();
         for name in Settings::NAMES {
             let value = settings.get(name);
-            if value.is_some_and(|value| config.follow(name, &value)) {
-                news.push(name);
+            if value.is_some_and(|value| config.apply_replicated(name, &value)) {
+                changed.push(name);
             }
         }
         let bulk_bytes_max = config.proto_max_bulk_len();
         self.limits.set(Limits { bulk_bytes_max, ..self.limits.get() });
-        news
+        changed
     }
 
     fn close_batch(&self) {
-        flush::end_batch(self);
+        flush::propose_batch(self);
     }
 
-    fn slots_turned(&self) {
-        self.judge_slots();
+    fn on_ownership_change(&self) {
+        self.refresh_owned_slots();
     }
 
-    fn slots_left(&self, slots: &SlotSet) {
+    fn on_slots_migrated(&self, slots: &SlotSet) {
         self.watched_slots_left(slots);
         if self.tracking.is_on() {
             self.invalidate_all();
         }
     }
 
-    fn note_latency(&self, event: &'static str, time: Duration) {
-        self.note_latency(event, time);
+    fn record_latency(&self, event: &'static str, time: Duration) {
+        self.record_latency(event, time);
     }
 }
 
 impl Gateway {
     /// Returns the transient memory that eviction cannot free: cached log entries, client buffers
     /// and snapshot copy-on-write data.
-    pub(crate) fn passing_bytes(&self) -> usize {
-        let aside = self.shard.engine.try_borrow().map_or(0, |engine| engine.aside_bytes());
-        self.shard.log_memory_bytes() + self.sessions.bytes() + aside
+    pub(crate) fn transient_bytes(&self) -> usize {
+        let pre_image_bytes = self.shard.engine.try_borrow().map_or(0, |engine| engine.pre_image_bytes());
+        self.shard.log_memory_bytes() + self.sessions.bytes() + pre_image_bytes
     }
 }
 
 /// Whether reads update a key's eviction metadata. The LRM policies count only writes.
-pub(crate) fn reads_count(config: &Config) -> bool {
+pub(crate) fn reads_touch_keys(config: &Config) -> bool {
     use MaxMemoryPolicy::{AllKeysLrm, VolatileLrm};
     !matches!(config.maxmemory_policy(), AllKeysLrm | VolatileLrm)
 }
 
 /// Translates `maxmemory` and the related directives.
 fn memory_limit(config: &Config) -> Option<MemoryLimit> {
-    use EvictionOrder::{Expiring, Idle, Random, Rare};
+    use EvictionOrder::{Ttl, Lru, Random, Lfu};
     let bytes = config.maxmemory();
     let (order, only_expiring) = match config.maxmemory_policy() {
         _ if bytes == 0 => return None,
         MaxMemoryPolicy::NoEviction => return Some(MemoryLimit { bytes, policy: None }),
-        MaxMemoryPolicy::AllKeysLru | MaxMemoryPolicy::AllKeysLrm => (Idle, false),
-        MaxMemoryPolicy::AllKeysLfu => (Rare, false),
+        MaxMemoryPolicy::AllKeysLru | MaxMemoryPolicy::AllKeysLrm => (Lru, false),
+        MaxMemoryPolicy::AllKeysLfu => (Lfu, false),
         MaxMemoryPolicy::AllKeysRandom => (Random, false),
-        MaxMemoryPolicy::VolatileLru | MaxMemoryPolicy::VolatileLrm => (Idle, true),
-        MaxMemoryPolicy::VolatileLfu => (Rare, true),
+        MaxMemoryPolicy::VolatileLru | MaxMemoryPolicy::VolatileLrm => (Lru, true),
+        MaxMemoryPolicy::VolatileLfu => (Lfu, true),
         MaxMemoryPolicy::VolatileRandom => (Random, true),
-        MaxMemoryPolicy::VolatileTtl => (Expiring, true),
+        MaxMemoryPolicy::VolatileTtl => (Ttl, true),
     };
     // Redis keeps a pool of the best earlier candidates. Sampling more keys compensates for having
     // none.
     let drawn_for_each = 2 * config.maxmemory_samples();
-    let policy = EvictionPolicy { order, only_expiring, drawn_for_each };
+    let policy = EvictionPolicy { order, volatile_only: only_expiring, samples_per_victim: drawn_for_each };
     Some(MemoryLimit { bytes, policy: Some(policy) })
 }
 
 /// Resumes a connection whose batch has finished. If the client has blocked meanwhile, only sends
 /// the replies to its earlier commands.
-pub(crate) fn settle(gateway: &Gateway, share: &Share) {
-    let session = &share.session;
-    let is_held = match session.hold() {
-        Hold::Batch => session.ending() != Ending::Now,
-        Hold::Blocked => session.output_bytes() > 0,
+pub(crate) fn resume_after_batch(gateway: &Gateway, range: &ClientRange) {
+    let session = &range.session;
+    let is_parked = match session.park_reason() {
+        ParkReason::Batch => session.close_state() != CloseState::Now,
+        ParkReason::Blocked => session.output_bytes() > 0,
         _ => false,
     };
-    if !is_held {
+    if !is_parked {
         return;
     }
-    if session.hold() == Hold::Batch {
-        session.hold.set(Hold::Free);
+    if session.park_reason() == ParkReason::Batch {
+        session.park_reason.set(ParkReason::NotParked);
     }
-    gateway.flusher.mark(session);
+    gateway.flusher.mark_dirty(session);
 }
 
 /// Carries out the effects of an applied entry.
-fn perform(
+fn handle_effects(
     gateway: &Gateway,
     mut effects: Effects,
     (tag, stamp): (Option<u64>, Stamp),
     writers: &Writers,
 ) {
-    gateway.shard.count(&mut effects);
-    gateway.feed_replicas(&effects.told.take());
+    gateway.shard.record_effects(&mut effects);
+    gateway.feed_replicas(&effects.replication.take());
     if gateway.tracking.is_on() {
         gateway.invalidate(&effects.list, writers);
     }
@@ -196,12 +196,12 @@ fn perform(
         match effect {
             Effect::Touched { db, key } => {
                 gateway.watched_key_touched(db, &key);
-                gateway.waited_key_touched(db, key);
+                gateway.signal_key_ready(db, key);
             }
-            Effect::Ready { db, key } => gateway.waited_key_touched(db, key),
+            Effect::Ready { db, key } => gateway.signal_key_ready(db, key),
             Effect::Flushed { db } => {
                 gateway.watched_databases_flushed(db);
-                gateway.waited_databases_changed();
+                gateway.signal_all_keys_ready();
             }
             Effect::Notify { class, event, db, key } => gateway.notify(class, event, db, &key),
             Effect::Publish { channel, message, sharded } => {
@@ -212,11 +212,11 @@ fn perform(
                     gateway.publish(kind, &channel, &message, None);
                 }
             }
-            Effect::Feed => gateway.restart_replicas(),
+            Effect::ReplicationStream => gateway.restart_replicas(),
             Effect::Functions | Effect::Verify | Effect::Settings | Effect::Slots => {
-                gateway.shard.obey(&effect, tag, stamp);
+                gateway.shard.handle_effect(&effect, tag, stamp);
             }
         }
     }
-    gateway.try_ready();
+    gateway.serve_ready_keys();
 }

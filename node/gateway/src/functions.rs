@@ -10,10 +10,10 @@ use quoris_shard::functions;
 use tokio::time::{Instant, sleep};
 
 use crate::gateway::Gateway;
-use crate::registry::{Entry, Handler, NodeCx, Outcome};
-use crate::turn::spans_of;
+use crate::registry::{CommandEntry, Handler, NodeCx, Outcome};
+use crate::batch::spans_of;
 
-const LOOK: Duration = Duration::from_millis(50);
+const SCRIPT_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Returns the node handler that replaces an engine command that changes functions when there are
 /// several shards.
@@ -24,7 +24,7 @@ pub(crate) fn handler(container: Option<&str>, name: &str) -> Option<Handler> {
 
 impl Gateway {
     /// Whether this command must go through the topology group instead of only this shard's log.
-    pub(crate) fn concerns_all_shards(&self, entry: &Entry) -> bool {
+    pub(crate) fn is_cluster_wide(&self, entry: &CommandEntry) -> bool {
         entry.handler.is_some()
             && entry.command.writes()
             && (!self.is_single_shard.get()
@@ -36,24 +36,24 @@ fn change(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result<Out
     let mut request = Vec::new();
     encode_command(&mut request, args.from(0));
     let (gateway, session) = (Rc::clone(cx.gateway), Rc::clone(cx.session));
-    Ok(Outcome::Later(Box::pin(async move {
+    Ok(Outcome::Async(Box::pin(async move {
         let spans = spans_of(&request);
         let args = Args::new(&request, &spans);
-        let at_rest = async |deadline| no_script_runs(&gateway, deadline).await;
-        let plan = functions::make(&gateway.shard, &args, at_rest).await?;
-        gateway.reply(&session, |reply| plan.answer(reply));
+        let wait_until_idle = async |deadline| wait_for_script_end(&gateway, deadline).await;
+        let plan = functions::change_functions(&gateway.shard, &args, wait_until_idle).await?;
+        gateway.reply(&session, |reply| plan.write_reply(reply));
         Ok(())
     })))
 }
 
 /// Waits until no script is running. A running script holds the interpreter and must see a stable
 /// state.
-async fn no_script_runs(gateway: &Gateway, deadline: Instant) -> Result {
+async fn wait_for_script_end(gateway: &Gateway, deadline: Instant) -> Result {
     while gateway.is_running_script() {
-        if let Some(error) = gateway.busy_since(deadline) {
+        if let Some(error) = gateway.busy_or_timed_out(deadline) {
             return Err(error);
         }
-        sleep(LOOK).await;
+        sleep(SCRIPT_POLL_INTERVAL).await;
     }
     Ok(())
 }

@@ -7,26 +7,26 @@ use std::rc::Rc;
 use quoris_cluster::{Cluster, Identity};
 use quoris_config::{AppendFsync, Config};
 use quoris_consensus::{GroupHandle, Transport};
-use quoris_engine::{Interests, ReadAt};
+use quoris_engine::{Interests, ReadParams};
 use quoris_resp::{Limits, Writer};
 use quoris_shard::Shard;
-use quoris_world::journal::Journal;
-use quoris_world::{Clock, Entropy, Exit, Stop, World};
+use quoris_world::event_log::EventLog;
+use quoris_world::{Clock, Entropy, Exit, Stop, Env};
 use tokio::sync::watch;
 
-use crate::blocking::Queues;
+use crate::blocking::BlockedClients;
 use crate::commands;
-use crate::connection::{Doors, Ports, Tls, Unauthenticated};
+use crate::connection::{Listeners, Ports, Tls, Unauthenticated};
 use crate::defrag::Defrag;
 use crate::dispatch::Chunk;
 use crate::flush::Flusher;
-use crate::frontend::reads_count;
+use crate::frontend::reads_touch_keys;
 use crate::migrate::{Dial, dial};
 use crate::notifications::Notifications;
-use crate::observe::Observe;
-use crate::pubsub::{Hub, Kind, Own, Relay};
-use crate::registry::{Entry, Registry, Renamed};
-use crate::replicas::Replicas;
+use crate::observe::Instruments;
+use crate::pubsub::{Hub, Kind, Publisher, Relay};
+use crate::registry::{CommandEntry, Registry, Renamed};
+use crate::psync::PsyncState;
 use crate::routes::{Routes, SlotSet};
 use crate::scripts::Scripts;
 use crate::session::Session;
@@ -34,16 +34,16 @@ use crate::sessions::Sessions;
 use crate::stats::Stats;
 use crate::tracking::Tracking;
 use crate::transactions::Watches;
-use crate::turn::{Batch, Pending};
+use crate::batch::{Batch, Pending};
 use crate::upstream::Upstream;
-use crate::users::{BadUsers, Users};
-use crate::waits::Waits;
+use crate::users::{AclConfigError, Users};
+use crate::parking::ParkedClients;
 
 /// Size of the read buffer that all connections share.
 pub(crate) const READ_BYTES: usize = 64 * 1024;
 /// Larger buffers are freed instead of pooled.
-const KEPT_BYTES: usize = 64 * 1024;
-const KEPT_COUNT: usize = 256;
+const POOLED_BUFFER_BYTES_MAX: usize = 64 * 1024;
+const POOLED_BUFFERS_MAX: usize = 256;
 
 /// Per-node state shared by all client connections. Confined to the node thread.
 pub struct Gateway {
@@ -60,47 +60,47 @@ pub struct Gateway {
     pub(crate) users: Users,
     pub stats: Stats,
     /// Slow log, latency monitor, `MONITOR`, traces and similar instrumentation.
-    pub observe: Observe,
-    pub journal: Rc<dyn Journal>,
+    pub instruments: Instruments,
+    pub event_log: Rc<dyn EventLog>,
     /// The client ports that are actually bound.
     pub ports: Cell<Ports>,
     pub clock: Rc<dyn Clock>,
     pub entropy: Rc<dyn Entropy>,
     /// The features that need touched-key effects: a bit set of [`KeyEventConsumer`].
-    audience: Cell<u8>,
-    pub(crate) waits: Waits,
+    key_event_consumers: Cell<u8>,
+    pub(crate) parked: ParkedClients,
     pub(crate) watches: Watches,
-    pub(crate) queues: Queues,
+    pub(crate) blocked_clients: BlockedClients,
     pub(crate) notifications: Notifications,
     pub(crate) pubsub: Hub,
     pub(crate) tracking: Tracking,
     pub(crate) relay: Relay,
-    pub(crate) replicas: Replicas,
+    pub(crate) psync: PsyncState,
     pub(crate) upstream: Upstream,
     pub(crate) defrag: Defrag,
     pub(crate) scripts: Scripts,
     pub(crate) flusher: Flusher,
     pub(crate) dial: Dial,
-    pub(crate) doors: Doors,
+    pub(crate) listeners: Listeners,
     pub(crate) tls: Tls,
     pub(crate) unauthenticated: Unauthenticated,
     pub(crate) chunk: RefCell<Chunk>,
     pub(crate) read_buffer: RefCell<Box<[u8]>>,
     pub(crate) limits: Cell<Limits>,
     /// Whether reads update eviction metadata, which depends on `maxmemory-policy`.
-    pub(crate) reads_count: Cell<bool>,
-    pub(crate) turn: RefCell<Batch>,
+    pub(crate) reads_touch_keys: Cell<bool>,
+    pub(crate) open_batch: RefCell<Batch>,
     pub(crate) pending: RefCell<Pending>,
     /// Random seed of the most recent read. Consecutive seeds produce unrelated sequences.
     read_seed: Cell<u64>,
     /// The slots that the topology assigns to this shard.
-    routed: RefCell<SlotSet>,
+    assigned_slots: RefCell<SlotSet>,
     /// The assigned slots that the shard's log also serves. Commands for them skip further routing
     /// checks.
-    pub(crate) owned: RefCell<SlotSet>,
+    pub(crate) owned_slots: RefCell<SlotSet>,
     pub(crate) is_single_shard: Cell<bool>,
     /// This node is the leader and a quorum has acknowledged its term.
-    pub(crate) is_confirmed: Cell<bool>,
+    pub(crate) is_leader_confirmed: Cell<bool>,
     routes: RefCell<Rc<dyn Routes>>,
     buffers: RefCell<Vec<Vec<u8>>>,
     stop: Stop,
@@ -108,7 +108,7 @@ pub struct Gateway {
 
 /// A feature that needs to know which keys an entry touched.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Audience {
+pub(crate) enum KeyEventConsumer {
     /// `WATCH`.
     Watch = 1,
     /// Client-side caching.
@@ -118,11 +118,11 @@ pub(crate) enum Audience {
 }
 
 /// Arguments of [`Gateway::new`].
-pub struct Parts {
+pub struct GatewayParts {
     pub config: Config,
     pub identity: Identity,
     pub shard: Rc<Shard>,
-    pub doors: Doors,
+    pub listeners: Listeners,
     /// The ports that `listeners` are bound to.
     pub ports: Ports,
     /// TLS configuration for client connections.
@@ -136,11 +136,11 @@ impl Gateway {
     ///
     /// # Errors
     /// Fails if the configuration has invalid ACL users or `rename-command` directives.
-    pub fn new<T: Transport>(parts: Parts, world: &World<T>) -> Result<Rc<Self>, BadUsers> {
-        let Parts { config, identity, shard, doors, ports, tls, stop } = parts;
+    pub fn new<T: Transport>(parts: GatewayParts, env: &Env<T>) -> Result<Rc<Self>, AclConfigError> {
+        let GatewayParts { config, identity, shard, listeners: doors, ports, tls, stop } = parts;
         let mut registry = Registry::new(commands::FAMILIES);
         registry.renamed =
-            Renamed::new(config.renamed_commands(), registry.table()).map_err(BadUsers)?;
+            Renamed::new(config.renamed_commands(), registry.table()).map_err(AclConfigError)?;
         let scripts = Scripts::new(Rc::downgrade(&shard));
         scripts.attach(&mut shard.engine.borrow_mut(), registry.catalogue());
         let users = Users::new(&config, &registry)?;
@@ -152,63 +152,63 @@ impl Gateway {
             shard,
             stop,
             stats,
-            read_seed: Cell::new(world.entropy.next_u64()),
-            routed: RefCell::new(SlotSet::owned(&*routes)),
-            owned: RefCell::new(SlotSet::owned(&*routes)),
+            read_seed: Cell::new(env.entropy.next_u64()),
+            assigned_slots: RefCell::new(SlotSet::owned(&*routes)),
+            owned_slots: RefCell::new(SlotSet::owned(&*routes)),
             is_single_shard: Cell::new(routes.is_single_shard()),
-            is_confirmed: Cell::new(false),
+            is_leader_confirmed: Cell::new(false),
             routes: RefCell::new(routes),
-            observe: Observe::new(&config),
-            reads_count: Cell::new(reads_count(&config)),
+            instruments: Instruments::new(&config),
+            reads_touch_keys: Cell::new(reads_touch_keys(&config)),
             config: RefCell::new(config),
             identity,
             registry,
             sessions: Sessions::default(),
             users,
-            journal: Rc::clone(&world.journal),
+            event_log: Rc::clone(&env.event_log),
             ports: Cell::new(ports),
-            clock: Rc::clone(&world.clock),
-            entropy: Rc::clone(&world.entropy),
-            audience: Cell::new(0),
-            waits: Waits::default(),
+            clock: Rc::clone(&env.clock),
+            entropy: Rc::clone(&env.entropy),
+            key_event_consumers: Cell::new(0),
+            parked: ParkedClients::default(),
             watches: Watches::default(),
-            queues: Queues::default(),
+            blocked_clients: BlockedClients::default(),
             notifications: Notifications::default(),
             pubsub: Hub::default(),
             tracking: Tracking::default(),
             relay: Relay::default(),
-            replicas: Replicas::default(),
+            psync: PsyncState::default(),
             upstream: Upstream::default(),
             defrag: Defrag::default(),
             scripts,
             flusher: Flusher::default(),
-            dial: dial(&world.transport),
-            doors,
+            dial: dial(&env.transport),
+            listeners: doors,
             tls,
             unauthenticated: Unauthenticated::default(),
             chunk: RefCell::default(),
             read_buffer: RefCell::new(vec![0; READ_BYTES].into_boxed_slice()),
             limits: Cell::new(limits),
-            turn: RefCell::default(),
+            open_batch: RefCell::default(),
             pending: RefCell::default(),
             buffers: RefCell::default(),
         });
         let frontend = Rc::downgrade(&gateway);
-        gateway.shard.serve(frontend);
+        gateway.shard.set_frontend(frontend);
         gateway.configure_notifications();
-        gateway.follow_users();
+        gateway.sync_users();
         Ok(gateway)
     }
 
     /// Returns the context for a client's read, with a fresh random seed.
     #[inline]
-    pub(crate) fn read_at(&self, session: &Session, entry: &Entry, db: u16, now_ms: u64) -> ReadAt {
+    pub(crate) fn read_at(&self, session: &Session, entry: &CommandEntry, db: u16, now_ms: u64) -> ReadParams {
         let seed = self.read_seed.get().wrapping_add(1);
         self.read_seed.set(seed);
         // `TOUCH` overrides `CLIENT NO-TOUCH`.
-        let is_silent = session.no_touch.get() && entry.command.spec.name != "touch";
-        let touches = !is_silent && self.reads_count.get();
-        ReadAt { db, now_ms, expiry_ms: self.expiry_ms(now_ms), seed, touches }
+        let skips_touch = session.no_touch.get() && entry.command.spec.name != "touch";
+        let touches = !skips_touch && self.reads_touch_keys.get();
+        ReadParams { db, now_ms, expiry_ms: self.expiry_ms(now_ms), seed, touches }
     }
 
     /// The time by which a read at `now_ms` hides expired keys; see [`ReadAt::expiry_ms`].
@@ -225,13 +225,13 @@ impl Gateway {
     }
 
     /// Sets whether `consumer` needs touched-key effects from the engine.
-    pub(crate) fn hear_of_touched(&self, who: Audience, is_on: bool) {
-        let others = self.audience.get() & !(who as u8);
-        let audience = if is_on { others | who as u8 } else { others };
-        self.audience.set(audience);
-        let script_reads = audience & Audience::Tracking as u8 != 0;
+    pub(crate) fn set_key_event_interest(&self, consumer: KeyEventConsumer, is_on: bool) {
+        let others = self.key_event_consumers.get() & !(consumer as u8);
+        let consumers = if is_on { others | consumer as u8 } else { others };
+        self.key_event_consumers.set(consumers);
+        let script_reads = consumers & KeyEventConsumer::Tracking as u8 != 0;
         let interests = self.shard.interests.get();
-        self.shard.interests.set(Interests { touched: audience != 0, script_reads, ..interests });
+        self.shard.interests.set(Interests { touched: consumers != 0, script_reads, ..interests });
     }
 
     pub fn cluster(&self) -> Rc<Cluster> {
@@ -245,27 +245,27 @@ impl Gateway {
 
     /// Installs new routing after a topology change and retries parked requests.
     pub fn set_routes(&self, routes: Rc<dyn Routes>) {
-        *self.routed.borrow_mut() = SlotSet::owned(&*routes);
+        *self.assigned_slots.borrow_mut() = SlotSet::owned(&*routes);
         self.is_single_shard.set(routes.is_single_shard());
         *self.routes.borrow_mut() = routes;
         self.pubsub.drop_moved(self);
-        self.judge_slots();
-        self.follow_users();
+        self.refresh_owned_slots();
+        self.sync_users();
     }
 
     /// Recomputes the slots that both the topology and the shard's log assign to this shard. Then
     /// retries parked requests and redirects blocked clients.
-    pub(crate) fn judge_slots(&self) {
-        let owned = self.routed.borrow().only(|slot| self.shard.serves(slot));
-        *self.owned.borrow_mut() = owned;
-        self.waits.resume_leaderless();
+    pub(crate) fn refresh_owned_slots(&self) {
+        let owned = self.assigned_slots.borrow().filtered(|slot| self.shard.serves(slot));
+        *self.owned_slots.borrow_mut() = owned;
+        self.parked.resume_leaderless();
         self.redirect_waiters();
     }
 
     /// Appends a reply or push message to a client's output and schedules it to be sent.
     pub fn reply(&self, session: &Rc<Session>, write: impl FnOnce(&mut Writer<'_>)) {
         session.append(write);
-        self.flusher.mark(session);
+        self.flusher.mark_dirty(session);
     }
 
     /// Publishes a message cluster-wide, or within this shard for a shard channel. Returns the
@@ -275,21 +275,21 @@ impl Gateway {
         kind: Kind,
         channel: &[u8],
         payload: &[u8],
-        own: Option<Own<'_>>,
+        own: Option<Publisher<'_>>,
     ) -> usize {
         self.relay.publish(kind, channel, payload);
-        self.tell_message(kind, channel, payload);
+        self.propagate_message(kind, channel, payload);
         self.pubsub.deliver(self, kind, (channel, payload), own)
     }
 
     /// Stops the node.
     pub fn stop(&self, exit: Exit) {
-        self.stop.ask(exit);
+        self.stop.request(exit);
     }
 
     /// Returns a receiver that holds the exit reason once a stop has been requested.
     pub fn stopped(&self) -> watch::Receiver<Option<Exit>> {
-        self.stop.asked()
+        self.stop.subscribe()
     }
 
     /// Takes an empty buffer from the pool, or returns a new one.
@@ -300,12 +300,12 @@ impl Gateway {
 
     /// Returns a buffer to the pool, unless it is too large or the pool is full.
     #[inline]
-    pub(crate) fn give_buffer(&self, mut buffer: Vec<u8>) {
-        if buffer.capacity() == 0 || buffer.capacity() > KEPT_BYTES {
+    pub(crate) fn recycle_buffer(&self, mut buffer: Vec<u8>) {
+        if buffer.capacity() == 0 || buffer.capacity() > POOLED_BUFFER_BYTES_MAX {
             return;
         }
         let mut buffers = self.buffers.borrow_mut();
-        if buffers.len() < KEPT_COUNT {
+        if buffers.len() < POOLED_BUFFERS_MAX {
             buffer.clear();
             buffers.push(buffer);
         }
@@ -313,22 +313,22 @@ impl Gateway {
 
     /// Takes the session's output buffer for appending. Return it with [`Gateway::restore_output`].
     #[inline]
-    pub(crate) fn output_of(&self, session: &Session) -> Vec<u8> {
+    pub(crate) fn take_output(&self, session: &Session) -> Vec<u8> {
         let output = session.take_output();
         if output.capacity() == 0 { self.take_buffer() } else { output }
     }
 
     /// Returns an output buffer to its session, or to the pool if it is empty.
     #[inline]
-    pub(crate) fn output_to(&self, session: &Session, output: Vec<u8>) {
+    pub(crate) fn restore_output(&self, session: &Session, output: Vec<u8>) {
         if output.is_empty() {
-            self.give_buffer(output);
+            self.recycle_buffer(output);
         } else {
             session.put_output(output);
         }
     }
 
-    pub(crate) fn close_greedy(&self, session: &Session) {
+    pub(crate) fn close_on_query_buffer_limit(&self, session: &Session) {
         tracing::warn!(client = session.id, "closing a client over its query buffer limit");
         self.stats.closed_for_input.set(self.stats.closed_for_input.get() + 1);
         session.kill();
@@ -336,29 +336,29 @@ impl Gateway {
 
     /// Whether `appendfsync` is `always`. The next batch then accumulates while the previous one is
     /// synced.
-    pub(crate) fn is_one_at_a_time(&self) -> bool {
+    pub(crate) fn syncs_every_batch(&self) -> bool {
         self.config.borrow().appendfsync() == AppendFsync::Always
     }
 
     /// Whether a write proposed now will be appended: this node is the leader, a quorum has
     /// acknowledged its term, and no leadership transfer is in progress.
     #[inline]
-    pub(crate) fn takes_writes(&self, group: &GroupHandle) -> bool {
-        group.is_leader() && self.is_confirmed.get() && !group.is_handing_over()
+    pub(crate) fn accepts_writes(&self, group: &GroupHandle) -> bool {
+        group.is_leader() && self.is_leader_confirmed.get() && !group.is_transferring_leadership()
     }
 
     /// Whether no batch is open or in flight.
     pub(crate) fn is_idle(&self) -> bool {
-        self.turn.borrow().is_empty() && self.pending.borrow().len() == 0
+        self.open_batch.borrow().is_empty() && self.pending.borrow().len() == 0
     }
 
     /// Whether the gateway is idle and no output is waiting for the flusher.
-    pub(crate) fn is_quiet(&self) -> bool {
+    pub(crate) fn is_drained(&self) -> bool {
         self.is_idle() && self.flusher.is_idle()
     }
 
     /// Counts an error reply for `INFO errorstats`.
     pub(crate) fn count_error(&self, error: &quoris_engine::CommandError) {
-        self.stats.error(error.code());
+        self.stats.record_error(error.code());
     }
 }

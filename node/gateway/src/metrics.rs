@@ -48,14 +48,14 @@ impl Gateway {
 
     /// Whether a client at `peer` could run `INFO` with these credentials, or as the default user
     /// without any.
-    pub fn may_watch(&self, peer: IpAddr, credentials: Option<(&str, &str)>) -> bool {
+    pub fn may_read_metrics(&self, peer: IpAddr, credentials: Option<(&str, &str)>) -> bool {
         let user = match credentials {
             Some((name, password)) => {
-                self.users.get(name.as_bytes()).filter(|user| user.admits(password.as_bytes()))
+                self.users.get(name.as_bytes()).filter(|user| user.accepts_password(password.as_bytes()))
             }
-            None => Some(self.users.default()).filter(|user| user.admits_all()),
+            None => Some(self.users.default()).filter(|user| user.is_passwordless()),
         };
-        user.is_some_and(|user| self.may_say_info(&user)) && !self.protected_mode_denies(peer)
+        user.is_some_and(|user| self.may_run_info(&user)) && !self.protected_mode_denies(peer)
     }
 
     /// Whether an HTTP request that was addressed to the DNS name `host` may act as `user`.
@@ -66,14 +66,14 @@ impl Gateway {
         let config = self.config.borrow();
         let announced = [config.cluster_announce_hostname(), config.cluster_announce_ip()];
         announced.into_iter().flatten().any(|name| name.eq_ignore_ascii_case(host))
-            || !self.users.get(user.as_bytes()).is_some_and(|user| user.admits_all())
+            || !self.users.get(user.as_bytes()).is_some_and(|user| user.is_passwordless())
     }
 
-    fn may_say_info(&self, user: &User) -> bool {
+    fn may_run_info(&self, user: &User) -> bool {
         let words = [Span { start: 0, len: INFO.len() as u32 }];
         let request = Args::new(INFO, &words);
         let entry = self.registry.find(&request).expect("INFO is registered");
-        user.rights.check((entry.number, entry.command), &request).is_ok()
+        user.permissions.check((entry.number, entry.command), &request).is_ok()
     }
 
     /// This node's health for `/readyz`. Unlike `CLUSTER HEALTH`, this commits no entry.
@@ -86,7 +86,7 @@ impl Gateway {
     /// Adds the conditions above Raft that keep this node from serving.
     pub(crate) fn with_service_state(&self, health: NodeHealth) -> NodeHealth {
         let shard = &self.shard;
-        let unavailable = if shard.loading.now(shard).is_some() {
+        let unavailable = if shard.loading.status(shard).is_some() {
             Some("is loading its data, or needs a leader to commit its log")
         } else if self.cluster().is_recovering() {
             Some("has lost state and is catching up")
@@ -94,16 +94,16 @@ impl Gateway {
             Some("has not joined its cluster")
         } else if self.cluster().is_removed() {
             Some("was removed from its cluster")
-        } else if shard.verifying.is_wrong() {
+        } else if shard.verifier.has_diverged() {
             Some("has diverged from the other replicas")
         } else {
             None
         };
-        let rejects_writes = if !shard.leads() {
+        let rejects_writes = if !shard.is_leader() {
             None
-        } else if !shard.is_fit() {
+        } else if !shard.can_serve() {
             Some("is not ready to serve yet")
-        } else if self.is_held_by_client(true) {
+        } else if self.is_client_paused(true) {
             Some("is paused by CLIENT PAUSE")
         } else if shard.is_out_of_memory() {
             Some("has reached maxmemory and cannot evict")

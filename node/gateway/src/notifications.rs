@@ -12,12 +12,12 @@ use quoris_engine::effects::EventClass;
 use quoris_engine::{Interests, Run};
 
 use crate::gateway::Gateway;
-use crate::observe::Ran;
+use crate::observe::ExecutedCommand;
 use crate::pubsub::Kind;
 
 /// Commands that inspect a key without reading its value. As in Redis, they cause no `keymiss`
 /// event.
-const UNASKED: [&str; 2] = ["object", "memory"];
+const NO_KEYMISS_COMMANDS: [&str; 2] = ["object", "memory"];
 
 /// The enabled event classes, and a scratch buffer for channel names.
 #[derive(Default)]
@@ -61,20 +61,20 @@ impl Gateway {
             tracing::warn!("notify-keyspace-events: o, c, S, T, I and V publish no events");
         }
         self.notifications.configured.set(wanted);
-        let events = if wanted.is_on() { wanted } else { KeyspaceEvents::default() };
+        let events = if wanted.is_enabled() { wanted } else { KeyspaceEvents::default() };
         self.notifications.events.set(events);
         let interests = self.shard.interests.get();
-        self.shard.interests.set(Interests { notifications: events.is_on(), ..interests });
+        self.shard.interests.set(Interests { notifications: events.is_enabled(), ..interests });
     }
 
     /// Publishes a keyspace event if its class is enabled.
     pub(crate) fn notify(&self, class: EventClass, event: &str, db: u16, key: &[u8]) {
-        self.tell_of_key(directive_class(class), event, db, key);
+        self.publish_key_event(directive_class(class), event, db, key);
     }
 
-    fn tell_of_key(&self, class: KeyspaceEvents, event: &str, db: u16, key: &[u8]) {
+    fn publish_key_event(&self, class: KeyspaceEvents, event: &str, db: u16, key: &[u8]) {
         let events = self.notifications.events.get();
-        if !events.contains_any(class) || !self.pubsub.has_listeners() {
+        if !events.contains_any(class) || !self.pubsub.has_subscribers() {
             return;
         }
         let channel = &mut *self.notifications.channel.borrow_mut();
@@ -95,9 +95,9 @@ impl Gateway {
 
     /// Publishes `keymiss` for each missing key that a read command accessed.
     #[cold]
-    pub(crate) fn notify_misses(&self, ran: &Ran<'_>) {
+    pub(crate) fn notify_misses(&self, ran: &ExecutedCommand<'_>) {
         let name = ran.entry.container.unwrap_or(ran.entry.command.spec.name);
-        if !matches!(ran.entry.command.run, Run::Read(_)) || UNASKED.contains(&name) {
+        if !matches!(ran.entry.command.run, Run::Read(_)) || NO_KEYMISS_COMMANDS.contains(&name) {
             return;
         }
         // The engine is borrowed while an entry is applied, so the keys cannot be checked.
@@ -109,7 +109,7 @@ impl Gateway {
             let found = keyspace.database(ran.db).get(&keyspace.key(key));
             let is_live = |at: u64| at > now_ms;
             if !found.is_some_and(|entry| entry.expire_at_ms().is_none_or(is_live)) {
-                self.tell_of_key(KeyspaceEvents::KEY_MISS, "keymiss", ran.db, key);
+                self.publish_key_event(KeyspaceEvents::KEY_MISS, "keymiss", ran.db, key);
             }
             false
         });

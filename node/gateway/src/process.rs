@@ -102,7 +102,7 @@ pub trait Process {
 
     /// While enabled, allocations on the node thread fill gaps in the oldest pages, which is
     /// slower.
-    fn allocate_tightly(&self, _is_on: bool) {}
+    fn set_compacting_allocation(&self, _is_on: bool) {}
 
     /// Returns unused memory to the operating system.
     fn purge(&self) {}
@@ -112,7 +112,7 @@ pub trait Process {
 
     /// Returns how many of the `wanted` clients the file descriptor limit allows, after raising it
     /// if necessary.
-    fn clients_possible(&self, wanted: usize) -> usize {
+    fn reserve_clients(&self, wanted: usize) -> usize {
         wanted
     }
 
@@ -124,12 +124,12 @@ pub trait Process {
     fn set_log_level(&self, _level: LogLevel) {}
 
     /// Whether a trace exporter is configured.
-    fn takes_traces(&self) -> bool {
+    fn exports_traces(&self) -> bool {
         false
     }
 
     /// Queues a trace for export without blocking.
-    fn take_trace(&self, _trace: Trace) {}
+    fn export_trace(&self, _trace: Trace) {}
 }
 
 /// A [`Process`] with only the default, no-op behavior.

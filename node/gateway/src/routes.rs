@@ -16,7 +16,7 @@ pub trait Routes {
 
     /// Decides where a command for `slot` runs. `is_leader`: this node leads its shard. `readonly`:
     /// the command is a read on a `READONLY` connection. `tls`: redirections use TLS ports.
-    fn decide(&self, slot: Slot, leads: bool, readonly: bool, tls: bool) -> Route;
+    fn decide(&self, slot: Slot, is_leader: bool, readonly: bool, tls: bool) -> Route;
 
     /// Returns a node's client address, with its TLS port if `tls` is set.
     fn client_address(&self, node: RaftId, tls: bool) -> Option<(String, u16)>;
@@ -31,8 +31,8 @@ impl Routes for Cluster {
         self.owns(slot_of(slot))
     }
 
-    fn decide(&self, slot: Slot, leads: bool, readonly: bool, tls: bool) -> Route {
-        self.route(slot_of(slot), leads, readonly, tls)
+    fn decide(&self, slot: Slot, is_leader: bool, readonly: bool, tls: bool) -> Route {
+        self.route(slot_of(slot), is_leader, readonly, tls)
     }
 
     fn client_address(&self, node: RaftId, tls: bool) -> Option<(String, u16)> {
@@ -61,10 +61,10 @@ impl SlotSet {
     }
 
     /// Returns the subset of slots for which `keep` is true.
-    pub(crate) fn only(&self, stays: impl Fn(Slot) -> bool) -> Self {
+    pub(crate) fn filtered(&self, keep: impl Fn(Slot) -> bool) -> Self {
         let mut set = SlotSet(Box::new([0; SLOT_COUNT / 64]));
         for slot in (0..SLOT_COUNT as u16).filter_map(Slot::new) {
-            if self.has(slot) && stays(slot) {
+            if self.contains(slot) && keep(slot) {
                 set.0[slot.index() / 64] |= 1 << (slot.index() % 64);
             }
         }
@@ -72,7 +72,7 @@ impl SlotSet {
     }
 
     #[inline]
-    pub(crate) fn has(&self, slot: Slot) -> bool {
+    pub(crate) fn contains(&self, slot: Slot) -> bool {
         self.0[slot.index() / 64] & (1 << (slot.index() % 64)) != 0
     }
 }
@@ -102,11 +102,11 @@ mod tests {
     }
 
     #[test]
-    fn a_set_of_slots_is_what_the_routes_say() {
+    fn slot_set_matches_routes() {
         let set = SlotSet::owned(&Even);
         for number in 0..SLOT_COUNT as u16 {
             let slot = Slot::new(number).unwrap();
-            assert_eq!(set.has(slot), number % 2 == 0, "slot {number}");
+            assert_eq!(set.contains(slot), number % 2 == 0, "slot {number}");
         }
     }
 }

@@ -2,7 +2,7 @@
 
 use std::rc::Rc;
 
-use quoris_world::journal::{Query, SAMPLE_PERIOD as PERIOD, Sample, What};
+use quoris_world::event_log::{Query, SAMPLE_PERIOD as PERIOD, Sample, QueryKind};
 use tokio::time::{MissedTickBehavior, interval};
 
 use crate::gateway::Gateway;
@@ -10,10 +10,10 @@ use crate::stats::Histogram;
 
 /// Takes samples for as long as the node runs.
 pub(crate) async fn run(gateway: Rc<Gateway>) {
-    if !gateway.journal.is_kept() {
+    if !gateway.event_log.is_enabled() {
         return;
     }
-    note_overhead(&gateway).await;
+    measure_baseline_memory(&gateway).await;
     let mut times = interval(PERIOD);
     times.set_missed_tick_behavior(MissedTickBehavior::Delay);
     times.tick().await;
@@ -21,21 +21,21 @@ pub(crate) async fn run(gateway: Rc<Gateway>) {
     loop {
         times.tick().await;
         let now = Counts::of(&gateway);
-        gateway.journal.sample(take(&gateway, &before, &now));
+        gateway.event_log.record_sample(take(&gateway, &before, &now));
         before = now;
     }
 }
 
 /// Measures the baseline memory usage again once the event log's database is open, because that
 /// memory is not data. Skipped if the key count changed in the meantime.
-async fn note_overhead(gateway: &Gateway) {
+async fn measure_baseline_memory(gateway: &Gateway) {
     let key_count = gateway.shard.key_count();
-    let nothing = Query { what: What::Events, since_ms: 0, count: 0 };
-    if gateway.journal.read(nothing).await.is_ok() && gateway.shard.key_count() == key_count {
+    let nothing = Query { kind: QueryKind::Events, since_ms: 0, count: 0 };
+    if gateway.event_log.read(nothing).await.is_ok() && gateway.shard.key_count() == key_count {
         gateway
-            .observe
+            .instruments
             .memory_start
-            .set(gateway.observe.memory_now(gateway.clock.unix_ms()).allocated);
+            .set(gateway.instruments.memory_now(gateway.clock.unix_ms()).allocated);
     }
 }
 
@@ -79,7 +79,7 @@ fn take(gateway: &Gateway, before: &Counts, now: &Counts) -> Sample {
         commands_per_second: rate(before.commands, now.commands),
         bytes_in_per_second: rate(before.bytes_in, now.bytes_in),
         bytes_out_per_second: rate(before.bytes_out, now.bytes_out),
-        memory_bytes: gateway.observe.memory_now(gateway.clock.unix_ms()).allocated,
+        memory_bytes: gateway.instruments.memory_now(gateway.clock.unix_ms()).allocated,
         keys: gateway.shard.key_count() as u64,
         clients: gateway.sessions.len() as u64,
         lag_entries: lag(gateway),

@@ -14,24 +14,24 @@ use quoris_resp::{Protocol, RequestParser, Span, Writer};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-use crate::blocking::Wait;
-use crate::commands::cluster::Copying;
+use crate::blocking::BlockState;
+use crate::commands::cluster::BackupTransfer;
 use crate::connection::{Socket, Ticket};
 use crate::observe::traces::Parent;
 use crate::pubsub::Subscriptions;
-use crate::replicas::Link;
-use crate::tracking::Track;
-use crate::transactions::{Transaction, Watching};
+use crate::psync::ReplicaLink;
+use crate::tracking::ClientTracking;
+use crate::transactions::{Transaction, WatchState};
 use crate::users::{DEFAULT, User};
 
 /// Sent bytes may stay at the front of the output buffer up to this size before it is compacted.
-const SENT_KEPT: usize = 64 * 1024;
+const SENT_PREFIX_BYTES_MAX: usize = 64 * 1024;
 
 /// Why a connection is currently not running further commands.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Hold {
+pub enum ParkReason {
     #[default]
-    Free,
+    NotParked,
     /// Its writes are waiting to be committed and applied.
     Batch,
     /// A `ReadIndex` round is confirming that this node is still the leader.
@@ -47,14 +47,14 @@ pub enum Hold {
     /// Another client's script is running.
     Script,
     /// An asynchronous command has not replied yet.
-    Later,
+    AsyncCommand,
     /// It is blocked on a key.
     Blocked,
 }
 
 /// Whether and when a connection closes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Ending {
+pub enum CloseState {
     #[default]
     Open,
     /// Closes after its pending output is sent.
@@ -119,11 +119,11 @@ pub struct Session {
     pub(crate) parent: Cell<Option<Parent>>,
     pub authenticated: Cell<bool>,
     /// Authenticated as a user without restrictions, so ACL checks are skipped.
-    pub(crate) is_free: Cell<bool>,
+    pub(crate) acl_unrestricted: Cell<bool>,
     /// Present until the client authenticates for the first time.
     pub(crate) ticket: RefCell<Option<Ticket>>,
     /// Its user was deleted. The connection closes after the current command's reply.
-    pub(crate) is_dismissed: Cell<bool>,
+    pub(crate) user_deleted: Cell<bool>,
     /// `None` until the connection has been set up.
     user: RefCell<Option<Rc<User>>>,
     /// `READONLY`.
@@ -150,50 +150,50 @@ pub struct Session {
     pub bytes_out: Cell<u64>,
     /// The log index of its last write.
     pub(crate) last_write: Cell<Option<u64>>,
-    pub(crate) hold: Cell<Hold>,
-    pub(crate) later: RefCell<Option<LocalBoxFuture<'static, Result>>>,
+    pub(crate) park_reason: Cell<ParkReason>,
+    pub(crate) async_command: RefCell<Option<LocalBoxFuture<'static, Result>>>,
     /// Interrupts `WAIT` or `WAITAOF`, optionally with an error.
     pub(crate) unblock: Cell<Option<oneshot::Sender<Option<CommandError>>>>,
     pub(crate) subscriptions: RefCell<Option<Box<Subscriptions>>>,
     /// It has at least one subscription.
     pub(crate) is_subscriber: Cell<bool>,
     /// `CLIENT TRACKING` options.
-    pub(crate) tracking: RefCell<Option<Box<Track>>>,
+    pub(crate) tracking: RefCell<Option<Box<ClientTracking>>>,
     /// The keys that it reads are recorded in the tracking table.
-    pub(crate) is_remembered: Cell<bool>,
+    pub(crate) tracks_reads: Cell<bool>,
     /// The commands queued since `MULTI`.
     pub(crate) transaction: RefCell<Option<Box<Transaction>>>,
-    pub(crate) watching: RefCell<Option<Box<Watching>>>,
+    pub(crate) watching: RefCell<Option<Box<WatchState>>>,
     /// The backup or restore transfer in progress.
-    pub(crate) copying: RefCell<Option<Box<Copying>>>,
+    pub(crate) backup_transfer: RefCell<Option<Box<BackupTransfer>>>,
     /// Replication state if the client is a Redis replica.
-    pub(crate) link: RefCell<Option<Box<Link>>>,
+    pub(crate) replica_link: RefCell<Option<Box<ReplicaLink>>>,
     /// State of its blocking command.
-    pub(crate) wait: RefCell<Wait>,
+    pub(crate) block_state: RefCell<BlockState>,
     /// One of its commands is running inside `EXEC`, where blocking is not allowed.
     pub(crate) in_exec: Cell<bool>,
     /// When its next command started waiting for a leader.
-    pub(crate) leaderless: Cell<Option<Instant>>,
+    pub(crate) leaderless_since: Cell<Option<Instant>>,
     /// A `ReadIndex` round confirmed leadership after this input arrived, so its reads are
     /// linearizable without a lease.
-    pub(crate) permit: Cell<bool>,
+    pub(crate) read_index_confirmed: Cell<bool>,
     /// Shard time was committed for this connection, so its next reads need no
     /// [`ParkReason::Expiry`].
     pub(crate) time_committed: Cell<bool>,
     pub(crate) input: RefCell<Input>,
     /// The input buffer may contain complete commands.
-    pub(crate) has_unrun: Cell<bool>,
+    pub(crate) has_pending_commands: Cell<bool>,
     pub(crate) soft_limit_since: Cell<Option<Instant>>,
     /// Its memory usage in bytes at the last update.
-    pub(crate) weight: Cell<usize>,
+    pub(crate) memory_bytes: Cell<usize>,
     /// Equal to `memory_bytes` if `CLIENT NO-EVICT` was on at that update, otherwise 0.
-    pub(crate) kept_weight: Cell<usize>,
+    pub(crate) no_evict_bytes: Cell<usize>,
     output: RefCell<Output>,
-    ending: Cell<Ending>,
+    close_state: Cell<CloseState>,
     /// It is in the flusher's list.
     pub(crate) dirty: Cell<bool>,
     /// The socket did not accept all output; the connection task sends the rest.
-    blocked: Cell<bool>,
+    write_blocked: Cell<bool>,
     /// The connection task is waiting for [`Session::resume`].
     stalled: Cell<bool>,
     waker: RefCell<Option<Waker>>,
@@ -222,9 +222,9 @@ impl Session {
             library_version: RefCell::default(),
             parent: Cell::new(None),
             authenticated: Cell::new(false),
-            is_free: Cell::new(false),
+            acl_unrestricted: Cell::new(false),
             ticket: RefCell::default(),
-            is_dismissed: Cell::new(false),
+            user_deleted: Cell::new(false),
             user: RefCell::default(),
             readonly: Cell::new(false),
             asking: Cell::new(false),
@@ -238,31 +238,31 @@ impl Session {
             running_bytes: Cell::new(0),
             bytes_out: Cell::new(0),
             last_write: Cell::new(None),
-            hold: Cell::default(),
-            later: RefCell::default(),
+            park_reason: Cell::default(),
+            async_command: RefCell::default(),
             unblock: Cell::default(),
             subscriptions: RefCell::default(),
             is_subscriber: Cell::new(false),
             tracking: RefCell::default(),
-            is_remembered: Cell::new(false),
+            tracks_reads: Cell::new(false),
             transaction: RefCell::default(),
             watching: RefCell::default(),
-            copying: RefCell::default(),
-            link: RefCell::default(),
-            wait: RefCell::default(),
+            backup_transfer: RefCell::default(),
+            replica_link: RefCell::default(),
+            block_state: RefCell::default(),
             in_exec: Cell::new(false),
-            leaderless: Cell::new(None),
-            permit: Cell::new(false),
+            leaderless_since: Cell::new(None),
+            read_index_confirmed: Cell::new(false),
             time_committed: Cell::new(false),
             input: RefCell::default(),
-            has_unrun: Cell::new(false),
+            has_pending_commands: Cell::new(false),
             soft_limit_since: Cell::new(None),
-            weight: Cell::new(0),
-            kept_weight: Cell::new(0),
+            memory_bytes: Cell::new(0),
+            no_evict_bytes: Cell::new(0),
             output: RefCell::default(),
-            ending: Cell::default(),
+            close_state: Cell::default(),
             dirty: Cell::new(false),
-            blocked: Cell::new(false),
+            write_blocked: Cell::new(false),
             stalled: Cell::new(false),
             waker: RefCell::default(),
             socket: RefCell::new(socket),
@@ -271,23 +271,23 @@ impl Session {
 
     /// Closes the connection and discards unsent output.
     pub fn kill(&self) {
-        self.ending.set(Ending::Now);
+        self.close_state.set(CloseState::Now);
         self.wake();
     }
 
     /// Closes the connection once its pending output is sent.
     pub fn close_after_reply(&self) {
-        if self.ending.get() == Ending::Open {
-            self.ending.set(Ending::AfterReply);
+        if self.close_state.get() == CloseState::Open {
+            self.close_state.set(CloseState::AfterReply);
         }
     }
 
-    pub fn ending(&self) -> Ending {
-        self.ending.get()
+    pub fn close_state(&self) -> CloseState {
+        self.close_state.get()
     }
 
-    pub fn hold(&self) -> Hold {
-        self.hold.get()
+    pub fn park_reason(&self) -> ParkReason {
+        self.park_reason.get()
     }
 
     #[inline]
@@ -307,7 +307,7 @@ impl Session {
     }
 
     /// Returns the memory used by the session, its buffers and its queued transaction.
-    pub(crate) fn bytes(&self) -> usize {
+    pub(crate) fn memory_usage(&self) -> usize {
         let queued = self.transaction.borrow().as_ref().map_or(0, |queued| queued.bytes());
         size_of::<Self>() + self.input_capacity() + self.output_capacity() + queued
     }
@@ -324,8 +324,8 @@ impl Session {
     }
 
     /// Lets the connection run commands again.
-    pub(crate) fn release(&self) {
-        self.hold.set(Hold::Free);
+    pub(crate) fn unpark(&self) {
+        self.park_reason.set(ParkReason::NotParked);
         self.resume();
     }
 
@@ -341,7 +341,7 @@ impl Session {
         self.stalled.set(true);
     }
 
-    pub(crate) fn remember(&self, cx: &Context<'_>) {
+    pub(crate) fn register_waker(&self, cx: &Context<'_>) {
         let mut waker = self.waker.borrow_mut();
         if waker.as_ref().is_none_or(|waker| !waker.will_wake(cx.waker())) {
             *waker = Some(cx.waker().clone());
@@ -371,8 +371,8 @@ impl Session {
     }
 
     /// Whether the socket's send buffer was full at the last write.
-    pub(crate) fn is_blocked(&self) -> bool {
-        self.blocked.get()
+    pub(crate) fn is_write_blocked(&self) -> bool {
+        self.write_blocked.get()
     }
 
     /// Writes as much output as the socket accepts. Once all of it is sent, returns the emptied
@@ -390,7 +390,7 @@ impl Session {
             if rest.is_empty() {
                 // A TLS stream may still hold buffered data.
                 if socket.poll_flush(cx)?.is_pending() {
-                    self.blocked.set(true);
+                    self.write_blocked.set(true);
                     return Poll::Pending;
                 }
                 break;
@@ -402,10 +402,10 @@ impl Session {
                 Poll::Ready(Ok(count)) => output.sent += count,
                 Poll::Ready(Err(error)) => return Poll::Ready(Err(error)),
                 Poll::Pending => {
-                    self.blocked.set(true);
+                    self.write_blocked.set(true);
                     // Compact the buffer, or it would grow forever for a client that never fully
                     // catches up.
-                    if output.sent > SENT_KEPT && output.sent > output.bytes.len() / 2 {
+                    if output.sent > SENT_PREFIX_BYTES_MAX && output.sent > output.bytes.len() / 2 {
                         output.bytes.drain(..output.sent);
                         self.bytes_out.set(self.bytes_out.get() + output.sent as u64);
                         total.set(total.get() + output.sent as u64);
@@ -415,7 +415,7 @@ impl Session {
                 }
             }
         }
-        self.blocked.set(false);
+        self.write_blocked.set(false);
         self.bytes_out.set(self.bytes_out.get() + output.sent as u64);
         total.set(total.get() + output.sent as u64);
         output.sent = 0;
@@ -424,7 +424,7 @@ impl Session {
     }
 
     /// Sends the TLS `close_notify` alert. Does nothing on a plain connection.
-    pub(crate) fn hang_up(&self) {
+    pub(crate) fn send_close_notify(&self) {
         if self.is_encrypted.get() {
             let mut socket = self.socket.borrow_mut();
             let mut cx = Context::from_waker(Waker::noop());
@@ -458,7 +458,7 @@ impl Session {
     pub(crate) fn leave_exec(&self) {
         self.in_exec.set(false);
         if let Some(track) = &mut *self.tracking.borrow_mut() {
-            track.is_asked = false;
+            track.has_caching_override = false;
         }
     }
 
@@ -475,9 +475,9 @@ impl Session {
 
     /// Sets the client's user. The client is authenticated if `is_authenticated` is set or the user
     /// needs no password.
-    pub(crate) fn assume(&self, user: Rc<User>, is_known: bool) {
-        self.authenticated.set(is_known || user.admits_all());
-        self.is_free.set(self.authenticated.get() && user.is_unlimited());
+    pub(crate) fn set_user(&self, user: Rc<User>, is_authenticated: bool) {
+        self.authenticated.set(is_authenticated || user.is_passwordless());
+        self.acl_unrestricted.set(self.authenticated.get() && user.is_unlimited());
         *self.user.borrow_mut() = Some(user);
         if self.authenticated.get() {
             self.ticket.take();

@@ -13,7 +13,7 @@ pub struct Sessions {
     next_id: Cell<u64>,
     bytes: Cell<usize>,
     /// Memory used by `CLIENT NO-EVICT` clients.
-    kept_bytes: Cell<usize>,
+    no_evict_bytes: Cell<usize>,
 }
 
 impl Sessions {
@@ -29,15 +29,15 @@ impl Sessions {
 
     pub(crate) fn remove(&self, id: u64) {
         if let Some(session) = self.all.borrow_mut().remove(&id) {
-            self.weigh(&session, 0);
+            self.set_memory_usage(&session, 0);
         }
     }
 
     /// Records that `session` now uses `bytes` of memory.
-    pub(crate) fn weigh(&self, session: &Session, bytes: usize) {
-        self.bytes.set(self.bytes.get() - session.weight.replace(bytes) + bytes);
+    pub(crate) fn set_memory_usage(&self, session: &Session, bytes: usize) {
+        self.bytes.set(self.bytes.get() - session.memory_bytes.replace(bytes) + bytes);
         let kept = if session.no_evict.get() { bytes } else { 0 };
-        self.kept_bytes.set(self.kept_bytes.get() - session.kept_weight.replace(kept) + kept);
+        self.no_evict_bytes.set(self.no_evict_bytes.get() - session.no_evict_bytes.replace(kept) + kept);
     }
 
     /// Returns the total memory usage of all clients.
@@ -47,7 +47,7 @@ impl Sessions {
 
     /// Whether evicting clients could free any memory.
     pub(crate) fn can_shrink(&self) -> bool {
-        self.bytes.get() > self.kept_bytes.get()
+        self.bytes.get() > self.no_evict_bytes.get()
     }
 
     pub fn len(&self) -> usize {

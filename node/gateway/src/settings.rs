@@ -4,7 +4,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use quoris_cluster::{ClusterOptions, LocalAddress};
 use quoris_config::{self as config, AppendFsync, BusEncryption, Config};
-use quoris_consensus::{ArchiveOptions, Durability, Encryption, Sizes, Timing};
+use quoris_consensus::{ArchiveOptions, Durability, Encryption, CompactionLimits, Timing};
 use quoris_topology::EndpointType;
 
 use crate::connection::Ports;
@@ -24,15 +24,15 @@ pub fn timing_of(config: &Config) -> Timing {
 }
 
 /// `snapshot-log-bytes` and `repl-backlog-size`.
-pub fn log_sizes_of(config: &Config) -> Sizes {
-    Sizes { snapshot_after: config.snapshot_log_bytes(), kept: config.repl_backlog_size() }
+pub fn log_sizes_of(config: &Config) -> CompactionLimits {
+    CompactionLimits { snapshot_after: config.snapshot_log_bytes(), retained: config.repl_backlog_size() }
 }
 
 /// `archive-dir` and the related directives.
 pub fn archive_of(config: &Config) -> Option<ArchiveOptions> {
     Some(ArchiveOptions {
         dir: config.archive_dir()?.to_owned(),
-        patience: config.archive_timeout(),
+        max_delay: config.archive_timeout(),
         backlog_bytes: config.archive_backlog_size(),
     })
 }
@@ -41,7 +41,7 @@ pub fn archive_of(config: &Config) -> Option<ArchiveOptions> {
 pub fn cluster_options_of(config: &Config, ports: Ports) -> ClusterOptions {
     let owned = |text: Option<&str>| text.map(str::to_owned);
     // Port 0 stands for the port that the operating system assigned, if any.
-    let or_actual = |told: u16| if config.port() == 0 { ports.plain } else { told };
+    let or_actual = |configured: u16| if config.port() == 0 { ports.plain } else { configured };
     ClusterOptions {
         is_enabled: config.cluster_enabled(),
         requires_join: config.cluster_require_join(),
@@ -69,15 +69,15 @@ pub fn cluster_options_of(config: &Config, ports: Ports) -> ClusterOptions {
 /// one.
 pub fn bus_port_of(config: &Config, ports: Ports) -> u16 {
     const OFFSET: u16 = 10_000;
-    let (told, port) = (config.bus_port(), ports.main());
-    let is_default = told == config.main_port().wrapping_add(OFFSET);
-    if is_default { port.checked_add(OFFSET).unwrap_or(port.wrapping_sub(OFFSET)) } else { told }
+    let (configured, port) = (config.bus_port(), ports.main());
+    let is_default = configured == config.main_port().wrapping_add(OFFSET);
+    if is_default { port.checked_add(OFFSET).unwrap_or(port.wrapping_sub(OFFSET)) } else { configured }
 }
 
 fn announced_bus_port(config: &Config, ports: Ports) -> u16 {
     match config.announced_bus_port() {
-        told if told == config.bus_port() => bus_port_of(config, ports),
-        told => told,
+        configured if configured == config.bus_port() => bus_port_of(config, ports),
+        configured => configured,
     }
 }
 
@@ -100,7 +100,7 @@ pub fn addresses_of(config: &Config) -> Result<Vec<(IpAddr, bool)>, String> {
 }
 
 fn address_of(word: &str) -> Result<(IpAddr, bool), String> {
-    let (name, may_miss) = match word.strip_prefix('-') {
+    let (name, is_optional) = match word.strip_prefix('-') {
         Some(name) => (name, true),
         None => (word, false),
     };
@@ -110,7 +110,7 @@ fn address_of(word: &str) -> Result<(IpAddr, bool), String> {
         "localhost" => IpAddr::from(Ipv4Addr::LOCALHOST),
         _ => name.parse().map_err(|_| word.to_owned())?,
     };
-    Ok((address, may_miss))
+    Ok((address, is_optional))
 }
 
 #[cfg(test)]
@@ -120,7 +120,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn bind_understands_what_redis_does() {
+    fn bind_accepts_redis_syntax() {
         let table = [
             ("127.0.0.1", Some(("127.0.0.1", false))),
             ("-::1", Some(("::1", true))),
@@ -129,13 +129,13 @@ mod tests {
             ("example", None),
         ];
         for (word, expected) in table {
-            let expected = expected.map(|(text, may_miss)| (text.parse().unwrap(), may_miss));
+            let expected = expected.map(|(text, is_optional)| (text.parse().unwrap(), is_optional));
             assert_eq!(address_of(word).ok(), expected, "{word}");
         }
     }
 
     #[test]
-    fn the_engine_and_the_directives_have_the_same_defaults() {
+    fn engine_and_directive_defaults_match() {
         let (config, settings) = (Config::default(), Settings::default());
         for name in Settings::NAMES {
             let Some(value) = settings.get(name) else { continue };
@@ -144,16 +144,16 @@ mod tests {
     }
 
     #[test]
-    fn a_setting_of_the_shard_is_found_under_its_old_name() {
+    fn shard_setting_is_found_by_its_alias() {
         let config = Config::from_flags(&["--hash-max-ziplist-entries", "5", "--maxclients", "77"]);
         let config = config.expect("valid flags");
-        let given = |name: &&str| config.given(name).is_some();
+        let given = |name: &&str| config.explicit_value(name).is_some();
         let given: Vec<_> = Settings::NAMES.into_iter().filter(given).collect();
         assert_eq!(given, ["hash-max-listpack-entries"]);
     }
 
     #[test]
-    fn the_default_timeout_gives_the_default_timing() {
+    fn default_node_timeout_gives_default_timing() {
         assert_eq!(timing_of(&Config::default()), Timing::default());
     }
 }

@@ -141,7 +141,7 @@ pub struct Stats {
     /// Number of socket writes.
     pub sends: Cell<u64>,
     /// Event loop iterations that had work for the flusher.
-    pub turns: Cell<u64>,
+    pub event_loop_cycles: Cell<u64>,
     /// Clients closed because of `client-query-buffer-limit`.
     pub closed_for_input: Cell<u64>,
     /// Clients closed because of `client-output-buffer-limit`.
@@ -162,7 +162,7 @@ impl Stats {
     }
 
     /// Records `calls` calls with a total duration of `elapsed`.
-    pub fn ran(&self, number: u16, calls: u64, elapsed: Duration) {
+    pub fn record_calls(&self, number: u16, calls: u64, elapsed: Duration) {
         let nanos = elapsed.as_nanos() as u64;
         let mut commands = self.commands.borrow_mut();
         let stats = &mut commands[number as usize];
@@ -175,24 +175,24 @@ impl Stats {
     }
 
     /// Records that a batch of `commands` has run, `latency` after the first of them arrived.
-    pub(crate) fn committed(&self, commands: u64, latency: Duration) {
+    pub(crate) fn record_commit(&self, commands: u64, latency: Duration) {
         if self.tracks_latency.get() {
             self.commit_latency.borrow_mut().record(latency.as_nanos() as u64, commands);
         }
     }
 
     /// Counts a call that was refused before it ran.
-    pub fn rejected(&self, number: u16) {
+    pub fn record_rejected(&self, number: u16) {
         self.commands.borrow_mut()[number as usize].rejected += 1;
     }
 
     /// Counts a call that ran and failed.
-    pub fn failed(&self, number: u16) {
+    pub fn record_failed(&self, number: u16) {
         self.commands.borrow_mut()[number as usize].failed += 1;
     }
 
     /// Counts an error reply by its code.
-    pub fn error(&self, code: &str) {
+    pub fn record_error(&self, code: &str) {
         self.error_replies.set(self.error_replies.get() + 1);
         let mut errors = self.errors.borrow_mut();
         match errors.get_mut(code) {
@@ -242,7 +242,7 @@ impl Stats {
             &self.error_replies,
             &self.receives,
             &self.sends,
-            &self.turns,
+            &self.event_loop_cycles,
             &self.closed_for_input,
             &self.closed_for_output,
             &self.evicted_clients,
@@ -258,7 +258,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_percentile_is_within_an_eighth_of_the_sample() {
+    fn percentile_error_is_at_most_one_eighth() {
         for nanos in [8, 9, 100, 1_000, 123_456, 7_000_000_000] {
             let mut histogram = Histogram::default();
             histogram.record(nanos, 3);
@@ -279,7 +279,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_new_is_what_was_added() {
+    fn since_returns_only_new_samples() {
         let (mut old, mut new) = (Histogram::default(), Histogram::default());
         old.record(1_000, 1_000);
         new.record(1_000_000, 1);

@@ -45,7 +45,7 @@ fn the_page_is_up_to_date() {
 }
 
 #[test]
-fn every_command_has_its_place() {
+fn every_command_belongs_to_a_section() {
     for named in commands() {
         let group = named.command.spec.group;
         assert!(GROUPS.iter().any(|(listed, _)| *listed == group), "{}: {group:?}", named.name);
@@ -53,7 +53,7 @@ fn every_command_has_its_place() {
 }
 
 #[test]
-fn what_is_always_refused_says_so() {
+fn unsupported_commands_are_documented_as_rejected() {
     let all = commands();
     for name in ["failover", "module load", "cluster replicate", "cluster setslot"] {
         let named = all.iter().find(|one| one.name == name).expect("a command");

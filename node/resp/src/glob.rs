@@ -22,27 +22,27 @@ pub fn matches(pattern: &[u8], text: &[u8], case: Case) -> bool {
     // Backtracking state: the pattern after the last star, and where in the text to retry.
     let mut retry: Option<(&[u8], usize)> = None;
     loop {
-        if let [b'*', behind @ ..] = rest {
-            retry = Some((behind, at));
-            rest = behind;
+        if let [b'*', tail @ ..] = rest {
+            retry = Some((tail, at));
+            rest = tail;
             if rest.is_empty() {
                 return true;
             }
             continue;
         }
         let fits = match text.get(at) {
-            Some(&byte) => one(rest, byte, case),
+            Some(&byte) => match_item(rest, byte, case),
             None if rest.is_empty() => return true,
             // The text is exhausted, and any retry would have even less of it.
             None => return false,
         };
-        if let Some(behind) = fits {
-            rest = behind;
+        if let Some(tail) = fits {
+            rest = tail;
             at += 1;
         } else {
-            let Some((behind, from)) = retry else { return false };
-            retry = Some((behind, from + 1));
-            rest = behind;
+            let Some((tail, from)) = retry else { return false };
+            retry = Some((tail, from + 1));
+            rest = tail;
             at = from + 1;
         }
     }
@@ -50,16 +50,16 @@ pub fn matches(pattern: &[u8], text: &[u8], case: Case) -> bool {
 
 /// Matches `byte` against the first item of the pattern, which is not a star. Returns the rest of
 /// the pattern on success.
-fn one(pattern: &[u8], byte: u8, case: Case) -> Option<&[u8]> {
-    let (fits, behind) = match pattern {
+fn match_item(pattern: &[u8], byte: u8, case: Case) -> Option<&[u8]> {
+    let (fits, tail) = match pattern {
         [] => return None,
-        [b'?', behind @ ..] => (true, behind),
+        [b'?', tail @ ..] => (true, tail),
         [b'[', class @ ..] => in_class(class, byte, case),
-        [b'\\', literal, behind @ ..] | [literal, behind @ ..] => {
-            (same(*literal, byte, case), behind)
+        [b'\\', literal, tail @ ..] | [literal, tail @ ..] => {
+            (same(*literal, byte, case), tail)
         }
     };
-    fits.then_some(behind)
+    fits.then_some(tail)
 }
 
 /// Returns whether `byte` is in the class at the start of `class` (after the opening bracket), and
@@ -73,19 +73,19 @@ fn in_class(class: &[u8], byte: u8, case: Case) -> (bool, &[u8]) {
     loop {
         match rest {
             [] => return (found != negated, rest),
-            [b'\\', literal, behind @ ..] => {
+            [b'\\', literal, tail @ ..] => {
                 found |= same(*literal, byte, Case::Sensitive);
-                rest = behind;
+                rest = tail;
             }
-            [b']', behind @ ..] => return (found != negated, behind),
-            [from, b'-', to, behind @ ..] => {
+            [b']', tail @ ..] => return (found != negated, tail),
+            [from, b'-', to, tail @ ..] => {
                 let [from, to, byte] = [*from, *to, byte].map(|byte| fold(byte, case));
                 found |= (from.min(to)..=from.max(to)).contains(&byte);
-                rest = behind;
+                rest = tail;
             }
-            [literal, behind @ ..] => {
+            [literal, tail @ ..] => {
                 found |= same(*literal, byte, case);
-                rest = behind;
+                rest = tail;
             }
         }
     }
@@ -108,7 +108,7 @@ mod tests {
     }
 
     #[test]
-    fn patterns_mean_what_they_mean_in_redis() {
+    fn patterns_match_like_redis() {
         for (pattern, text, expected) in [
             ("", "", true),
             ("", "a", false),
@@ -156,7 +156,7 @@ mod tests {
     }
 
     #[test]
-    fn many_stars_do_not_multiply() {
+    fn many_stars_do_not_backtrack_exponentially() {
         let pattern = "a*".repeat(200) + "b";
         assert!(!fits(&pattern, &"a".repeat(20_000)));
     }

@@ -153,11 +153,11 @@ impl ReplyScanner {
     /// Returns [`ReplyError`] if the bytes are not valid RESP.
     pub fn scan(&mut self, buffer: &[u8]) -> Result<Option<usize>, ReplyError> {
         loop {
-            let Some((part, length)) = Part::read(&buffer[self.position..])? else {
+            let Some((frame, length)) = Frame::read(&buffer[self.position..])? else {
                 return Ok(None);
             };
             self.position += length;
-            let children = part.children();
+            let children = frame.children();
             if children > 0 {
                 if self.missing.len() == DEPTH_MAX {
                     return Err(ReplyError::TooDeep);
@@ -182,7 +182,7 @@ impl ReplyScanner {
 }
 
 /// A reply without its children.
-enum Part<'a> {
+enum Frame<'a> {
     /// The type byte and the rest of the line.
     Line(u8, &'a [u8]),
     /// The type byte and the counted bytes.
@@ -192,10 +192,10 @@ enum Part<'a> {
     Null,
 }
 
-impl<'a> Part<'a> {
+impl<'a> Frame<'a> {
     /// Reads the frame at the start of `buffer`, with its length. Returns `None` if it is
     /// incomplete.
-    fn read(buffer: &'a [u8]) -> Result<Option<(Part<'a>, usize)>, ReplyError> {
+    fn read(buffer: &'a [u8]) -> Result<Option<(Frame<'a>, usize)>, ReplyError> {
         let Some((&kind, rest)) = buffer.split_first() else { return Ok(None) };
         if !b"+-:$*_,#(!=%~>|".contains(&kind) {
             return Err(ReplyError::UnknownType(kind));
@@ -209,9 +209,9 @@ impl<'a> Part<'a> {
             Some(_) => return Err(malformed(kind)),
         }
         let (line, after) = (&rest[..end], end + 3);
-        let part = match kind {
+        let frame = match kind {
             b'$' | b'!' | b'=' => {
-                let Some(length) = count(kind, line)? else { return Ok(Some((Part::Null, after))) };
+                let Some(length) = count(kind, line)? else { return Ok(Some((Frame::Null, after))) };
                 let body = &buffer[after..];
                 let length = usize::try_from(length).map_err(|_| malformed(kind))?;
                 if body.len() < length.saturating_add(2) {
@@ -220,25 +220,25 @@ impl<'a> Part<'a> {
                 if &body[length..length + 2] != b"\r\n" {
                     return Err(malformed(kind));
                 }
-                return Ok(Some((Part::Bulk(kind, &body[..length]), after + length + 2)));
+                return Ok(Some((Frame::Bulk(kind, &body[..length]), after + length + 2)));
             }
             b'*' | b'%' | b'~' | b'>' | b'|' => match count(kind, line)? {
-                Some(count) => Part::Aggregate(kind, count),
-                None => Part::Null,
+                Some(count) => Frame::Aggregate(kind, count),
+                None => Frame::Null,
             },
-            b'_' => Part::Null,
-            _ => Part::Line(kind, line),
+            b'_' => Frame::Null,
+            _ => Frame::Line(kind, line),
         };
-        Ok(Some((part, after)))
+        Ok(Some((frame, after)))
     }
 
     /// How many replies belong to this one.
     fn children(&self) -> u64 {
         match *self {
-            Part::Aggregate(b'%', pairs) => pairs * 2,
+            Frame::Aggregate(b'%', pairs) => pairs * 2,
             // The attributed reply follows the attributes.
-            Part::Aggregate(b'|', pairs) => pairs * 2 + 1,
-            Part::Aggregate(_, count) => count,
+            Frame::Aggregate(b'|', pairs) => pairs * 2 + 1,
+            Frame::Aggregate(_, count) => count,
             _ => 0,
         }
     }
@@ -256,23 +256,23 @@ fn count(kind: u8, line: &[u8]) -> Result<Option<u64>, ReplyError> {
 
 /// Builds the complete reply at the start of `rest`, and advances `rest` past it.
 fn build(rest: &mut &[u8]) -> Result<Reply, ReplyError> {
-    let (part, length) = Part::read(rest)?.expect("the scanner saw the whole reply");
+    let (frame, length) = Frame::read(rest)?.expect("the scanner saw the whole reply");
     *rest = &rest[length..];
-    match part {
-        Part::Null => Ok(Reply::Null),
-        Part::Line(kind, line) => build_line(kind, line),
-        Part::Bulk(b'!', bytes) => Ok(Reply::Error(lossy(bytes))),
-        Part::Bulk(b'=', bytes) => match bytes {
+    match frame {
+        Frame::Null => Ok(Reply::Null),
+        Frame::Line(kind, line) => build_line(kind, line),
+        Frame::Bulk(b'!', bytes) => Ok(Reply::Error(lossy(bytes))),
+        Frame::Bulk(b'=', bytes) => match bytes {
             [a, b, c, b':', text @ ..] => Ok(Reply::Verbatim(lossy(&[*a, *b, *c]), text.to_vec())),
             _ => Err(malformed(b'=')),
         },
-        Part::Bulk(_, bytes) => Ok(Reply::Bulk(bytes.to_vec())),
-        Part::Aggregate(b'%', count) => Ok(Reply::Map(build_pairs(rest, count)?)),
-        Part::Aggregate(b'|', count) => {
+        Frame::Bulk(_, bytes) => Ok(Reply::Bulk(bytes.to_vec())),
+        Frame::Aggregate(b'%', count) => Ok(Reply::Map(build_pairs(rest, count)?)),
+        Frame::Aggregate(b'|', count) => {
             let attributes = build_pairs(rest, count)?;
             Ok(Reply::Attributed(attributes, Box::new(build(rest)?)))
         }
-        Part::Aggregate(kind, count) => {
+        Frame::Aggregate(kind, count) => {
             let elements = (0..count).map(|_| build(rest)).collect::<Result<_, _>>()?;
             Ok(match kind {
                 b'~' => Reply::Set(elements),

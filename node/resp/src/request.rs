@@ -132,7 +132,7 @@ pub enum Parsed {
         consumed: usize,
     },
     /// An empty request (`*0`, a blank line): nothing to run and nothing to answer.
-    Nothing {
+    Empty {
         /// Length of the request in bytes.
         consumed: usize,
     },
@@ -181,7 +181,7 @@ impl RequestParser {
             };
             spans.clear();
             if count == 0 {
-                return Ok(Parsed::Nothing { consumed: after });
+                return Ok(Parsed::Empty { consumed: after });
             }
             self.missing = Some(count);
             self.position = after;
@@ -337,9 +337,9 @@ fn inline(
     let text = buffer[..end].strip_suffix(b"\r").unwrap_or(&buffer[..end]);
     spans.clear();
     words.clear();
-    crate::words::split(text, spans, words)?;
+    crate::split_args::split(text, spans, words)?;
     let consumed = end + 1;
-    Ok(if spans.is_empty() { Parsed::Nothing { consumed } } else { Parsed::Inline { consumed } })
+    Ok(if spans.is_empty() { Parsed::Empty { consumed } } else { Parsed::Inline { consumed } })
 }
 
 /// Appends a command as a multibulk request, the form in which it enters a log entry.

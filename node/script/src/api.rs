@@ -14,44 +14,44 @@ use crate::{number, values};
 /// The return values of a host function: `true` and a result, or `false` and an error that
 /// [`crate::guard`] raises. A Rust error would reach the script as a userdata object, which never
 /// happens in Redis.
-pub(crate) struct Answer(bool, Value);
+pub(crate) struct HostReturn(bool, Value);
 
-impl Answer {
-    pub(crate) fn of(lua: &Lua, outcome: core::result::Result<Value, String>) -> Result<Answer> {
+impl HostReturn {
+    pub(crate) fn new(lua: &Lua, outcome: core::result::Result<Value, String>) -> Result<HostReturn> {
         Ok(match outcome {
-            Ok(value) => Answer(true, value),
-            Err(message) => Answer(false, Value::String(lua.create_string(message)?)),
+            Ok(value) => HostReturn(true, value),
+            Err(message) => HostReturn(false, Value::String(lua.create_string(message)?)),
         })
     }
 }
 
-impl IntoLuaMulti for Answer {
+impl IntoLuaMulti for HostReturn {
     fn into_lua_multi(self, lua: &Lua) -> Result<MultiValue> {
         (self.0, self.1).into_lua_multi(lua)
     }
 }
 
 /// Formats Lua's standard `bad argument #1 to 'f' (…)` message. `position` is 1-based.
-pub(crate) fn complaint(place: usize, function: &str, what: &str) -> String {
-    format!("bad argument #{place} to '{function}' ({what})")
+pub(crate) fn bad_argument(position: usize, function: &str, reason: &str) -> String {
+    format!("bad argument #{position} to '{function}' ({reason})")
 }
 
-fn expected(args: &MultiValue, at: usize, function: &str, kind: &str) -> String {
-    let got = args.get(at).map_or("no value", |value| match value {
+fn type_error(args: &MultiValue, index: usize, function: &str, kind: &str) -> String {
+    let got = args.get(index).map_or("no value", |value| match value {
         Value::LightUserData(_) => "userdata",
         Value::Integer(_) => "number",
         other => other.type_name(),
     });
-    complaint(at + 1, function, &format!("{kind} expected, got {got}"))
+    bad_argument(index + 1, function, &format!("{kind} expected, got {got}"))
 }
 
 /// Returns argument `index` (0-based) as a number. Numeric strings are converted.
 pub(crate) fn number(
     args: &MultiValue,
-    at: usize,
+    index: usize,
     function: &str,
 ) -> core::result::Result<f64, String> {
-    let found = match args.get(at) {
+    let found = match args.get(index) {
         Some(Value::Integer(number)) => Some(*number as f64),
         Some(Value::Number(number)) => Some(*number),
         Some(Value::String(text)) => {
@@ -59,25 +59,25 @@ pub(crate) fn number(
         }
         _ => None,
     };
-    found.ok_or_else(|| expected(args, at, function, "number"))
+    found.ok_or_else(|| type_error(args, index, function, "number"))
 }
 
 /// Like [`number()`], but truncates the fraction.
 pub(crate) fn integer(
     args: &MultiValue,
-    at: usize,
+    index: usize,
     function: &str,
 ) -> core::result::Result<i64, String> {
-    number(args, at, function).map(|number| number as i64)
+    number(args, index, function).map(|number| number as i64)
 }
 
 /// Returns argument `index` (0-based) as bytes. Numbers are converted to strings.
 pub(crate) fn text(
     args: &MultiValue,
-    at: usize,
+    index: usize,
     function: &str,
 ) -> core::result::Result<Vec<u8>, String> {
-    args.get(at).and_then(bytes_of).ok_or_else(|| expected(args, at, function, "string"))
+    args.get(index).and_then(bytes_of).ok_or_else(|| type_error(args, index, function, "string"))
 }
 
 /// Returns the bytes of a string or the string form of a number, or `None` for other types.
@@ -116,24 +116,24 @@ fn constants(lua: &Lua) -> Result<Table> {
     Ok(table)
 }
 
-type Checked = fn(&Meter, &MultiValue) -> core::result::Result<Plain, String>;
+type ApiFn = fn(&Meter, &MultiValue) -> core::result::Result<ApiValue, String>;
 
 /// The result of an [`ApiFn`].
-enum Plain {
-    Nothing,
-    Truth(bool),
-    Text(Vec<u8>),
+enum ApiValue {
+    Nil,
+    Boolean(bool),
+    String(Vec<u8>),
 }
 
 /// Returns a table with the `redis.*` constants and the functions that do not execute commands.
 /// Their errors are error tables, like those of commands, so they get no source location prefix.
 pub(crate) fn functions(lua: &Lua, meter: &Rc<Meter>) -> Result<Table> {
     let table = constants(lua)?;
-    let functions: [(&str, Checked); 7] = [
-        ("breakpoint", |_, _| Ok(Plain::Truth(false))),
-        ("debug", |_, _| Ok(Plain::Nothing)),
+    let functions: [(&str, ApiFn); 7] = [
+        ("breakpoint", |_, _| Ok(ApiValue::Boolean(false))),
+        ("debug", |_, _| Ok(ApiValue::Nil)),
         ("log", |_, args| log(args)),
-        ("replicate_commands", |_, _| Ok(Plain::Truth(true))),
+        ("replicate_commands", |_, _| Ok(ApiValue::Boolean(true))),
         ("set_repl", |_, args| set_repl(args)),
         ("setresp", set_protocol),
         ("sha1hex", sha1hex),
@@ -142,15 +142,15 @@ pub(crate) fn functions(lua: &Lua, meter: &Rc<Meter>) -> Result<Table> {
         let meter = meter.clone();
         let raw = lua.create_function(move |lua, args: MultiValue| {
             let value = match function(&meter, &args) {
-                Ok(Plain::Nothing) => Value::Nil,
-                Ok(Plain::Truth(truth)) => Value::Boolean(truth),
-                Ok(Plain::Text(text)) => Value::String(lua.create_string(text)?),
+                Ok(ApiValue::Nil) => Value::Nil,
+                Ok(ApiValue::Boolean(boolean)) => Value::Boolean(boolean),
+                Ok(ApiValue::String(text)) => Value::String(lua.create_string(text)?),
                 Err(message) => {
                     let error = values::error(lua, format!("ERR {message}").as_bytes())?;
-                    return Ok(Answer(false, error));
+                    return Ok(HostReturn(false, error));
                 }
             };
-            Ok(Answer(true, value))
+            Ok(HostReturn(true, value))
         })?;
         table.raw_set(name, raw)?;
     }
@@ -162,7 +162,7 @@ pub(crate) fn clock(lua: &Lua, meter: &Rc<Meter>) -> Result<Table> {
     let table = lua.create_table()?;
     let meter = meter.clone();
     let raw = lua.create_function(move |_, ()| {
-        Ok(Answer(true, Value::Number(meter.used() as f64 / (STEPS_MAX as f64 / 2.0))))
+        Ok(HostReturn(true, Value::Number(meter.used() as f64 / (STEPS_MAX as f64 / 2.0))))
     })?;
     table.raw_set("clock", raw)?;
     Ok(table)
@@ -171,7 +171,7 @@ pub(crate) fn clock(lua: &Lua, meter: &Rc<Meter>) -> Result<Table> {
 /// `redis.log` truncates messages to this many bytes, as Redis does.
 const LOG_BYTES_MAX: usize = 1024;
 
-fn log(args: &MultiValue) -> core::result::Result<Plain, String> {
+fn log(args: &MultiValue) -> core::result::Result<ApiValue, String> {
     if args.len() < 2 {
         return Err("redis.log() requires two arguments or more.".into());
     }
@@ -181,9 +181,9 @@ fn log(args: &MultiValue) -> core::result::Result<Plain, String> {
         _ => return Err("First argument must be a number (log level).".into()),
     };
     let mut message = Vec::new();
-    for (at, word) in args.iter().skip(1).filter_map(bytes_of).enumerate() {
-        let separator = (at > 0).then_some(b' ');
-        message.extend(separator.into_iter().chain(word).take(LOG_BYTES_MAX - message.len()));
+    for (index, arg) in args.iter().skip(1).filter_map(bytes_of).enumerate() {
+        let separator = (index > 0).then_some(b' ');
+        message.extend(separator.into_iter().chain(arg).take(LOG_BYTES_MAX - message.len()));
         if message.len() == LOG_BYTES_MAX {
             break;
         }
@@ -195,12 +195,12 @@ fn log(args: &MultiValue) -> core::result::Result<Plain, String> {
         3 => tracing::warn!("script: {message}"),
         _ => return Err("Invalid log level.".into()),
     }
-    Ok(Plain::Nothing)
+    Ok(ApiValue::Nil)
 }
 
 /// `redis.set_repl`: validates the flags and ignores them, because every replica executes the whole
 /// script.
-fn set_repl(args: &MultiValue) -> core::result::Result<Plain, String> {
+fn set_repl(args: &MultiValue) -> core::result::Result<ApiValue, String> {
     if args.len() != 1 {
         return Err("redis.set_repl() requires one argument.".into());
     }
@@ -210,10 +210,10 @@ fn set_repl(args: &MultiValue) -> core::result::Result<Plain, String> {
             "Invalid replication flags. Use REPL_AOF, REPL_REPLICA, REPL_ALL or REPL_NONE.".into(),
         );
     }
-    Ok(Plain::Nothing)
+    Ok(ApiValue::Nil)
 }
 
-fn set_protocol(meter: &Meter, args: &MultiValue) -> core::result::Result<Plain, String> {
+fn set_protocol(meter: &Meter, args: &MultiValue) -> core::result::Result<ApiValue, String> {
     if args.len() != 1 {
         return Err("redis.setresp() requires one argument.".into());
     }
@@ -222,14 +222,14 @@ fn set_protocol(meter: &Meter, args: &MultiValue) -> core::result::Result<Plain,
         Some(3) => Protocol::Resp3,
         _ => return Err("RESP version must be 2 or 3.".into()),
     });
-    Ok(Plain::Nothing)
+    Ok(ApiValue::Nil)
 }
 
-fn sha1hex(meter: &Meter, args: &MultiValue) -> core::result::Result<Plain, String> {
+fn sha1hex(meter: &Meter, args: &MultiValue) -> core::result::Result<ApiValue, String> {
     if args.len() != 1 {
         return Err("wrong number of arguments".into());
     }
     let bytes = bytes_of(&args[0]).unwrap_or_default();
     meter.charge_bytes(bytes.len() * 4);
-    Ok(Plain::Text(Sha::of(&bytes).hex().to_vec()))
+    Ok(ApiValue::String(Sha::of(&bytes).hex().to_vec()))
 }

@@ -6,7 +6,7 @@
 
 use mlua::{Lua, Value};
 
-use crate::libraries::Answer;
+use crate::libraries::NativeResult;
 use crate::meter::Meter;
 
 /// A byte string under construction that never grows beyond the script's memory limit.
@@ -24,7 +24,7 @@ impl Buffer {
     ///
     /// # Errors
     /// "not enough memory" if the result would exceed the limit. Nothing is allocated in that case.
-    pub(crate) fn append(&mut self, bytes: &[u8]) -> Answer<()> {
+    pub(crate) fn append(&mut self, bytes: &[u8]) -> NativeResult<()> {
         let needed = self.bytes.len() + bytes.len();
         if needed > self.bytes.capacity() {
             if needed > self.limit {
@@ -42,7 +42,7 @@ impl Buffer {
     }
 
     /// Copies the contents into the interpreter, where they count against the script's limit.
-    pub(crate) fn into_value(self, lua: &Lua) -> Answer<Value> {
+    pub(crate) fn into_value(self, lua: &Lua) -> NativeResult<Value> {
         Ok(Value::String(lua.create_string(self.bytes)?))
     }
 }

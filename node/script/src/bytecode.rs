@@ -16,8 +16,8 @@
 
 const HEADER: [u8; 12] = [0x1b, b'L', b'u', b'a', 0x51, 0, 1, 4, 8, 4, 8, 0];
 /// The `SETGLOBAL` opcode. The opcode is the lowest six bits of an instruction.
-const SETS_GLOBAL: u8 = 7;
-const INSTRUCTION_MASK: u8 = 0x3f;
+const OP_SETGLOBAL: u8 = 7;
+const OPCODE_MASK: u8 = 0x3f;
 
 /// Returns whether the dumped function, or a function nested in it, assigns a global.
 pub(crate) fn sets_globals(dump: &[u8]) -> bool {
@@ -53,7 +53,7 @@ impl<'a> Reader<'a> {
         let code = self.take(count.checked_mul(4)?)?;
         let mut sets = code.chunks_exact(4).any(|instruction| {
             let number = u32::from_ne_bytes(instruction.try_into().expect("four bytes"));
-            number as u8 & INSTRUCTION_MASK == SETS_GLOBAL
+            number as u8 & OPCODE_MASK == OP_SETGLOBAL
         });
         for _ in 0..self.count()? {
             self.constant()?;
@@ -91,7 +91,7 @@ mod tests {
     use super::sets_globals;
 
     #[test]
-    fn a_function_that_sets_a_global_is_found_wherever_it_is() {
+    fn detects_global_assignment_in_nested_functions() {
         let lua = Lua::new();
         for (script, expected) in [
             ("", false),
@@ -110,7 +110,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_such_dump_counts_as_setting_globals() {
+    fn truncated_dump_counts_as_setting_globals() {
         let dump = Lua::new().load("return 1").into_function().expect("script compiles").dump(true);
         assert!(!sets_globals(&dump));
         for len in 0..dump.len() {

@@ -1,13 +1,13 @@
 //! Converts the prelude's list of the functions that a library registered.
 
 use mlua::{LuaString, Result as LuaResult, Table, Value};
-use quoris_engine::scripting::{Registered, ScriptFlags};
+use quoris_engine::scripting::{RegisteredFunction, ScriptFlags};
 
-use crate::machine::Outcome;
-use crate::meter::Ending;
-use crate::replies::string;
+use crate::interpreter::Outcome;
+use crate::meter::AbortReason;
+use crate::replies::string_field;
 
-const TOO_LONG: &str = "ERR FUNCTION LOAD timeout";
+const LOAD_TIMEOUT: &str = "ERR FUNCTION LOAD timeout";
 const TOO_LARGE: &str = "ERR the library needs more memory than a script may have";
 const UNKNOWN: &str = "ERR unknown error";
 
@@ -15,34 +15,34 @@ const UNKNOWN: &str = "ERR unknown error";
 pub(crate) fn registered(
     outcome: &Outcome,
     memory_limit: usize,
-) -> Result<Vec<Registered>, String> {
+) -> Result<Vec<RegisteredFunction>, String> {
     match outcome {
         Outcome::Returned(Value::Table(list)) if description_bytes(list) > memory_limit => {
             Err(TOO_LARGE.into())
         }
-        Outcome::Returned(Value::Table(list)) => all(list).map_err(|error| error.to_string()),
-        Outcome::Failed(Value::Table(error)) => Err(match string(error, "err") {
+        Outcome::Returned(Value::Table(list)) => parse_functions(list).map_err(|error| error.to_string()),
+        Outcome::Failed(Value::Table(error)) => Err(match string_field(error, "err") {
             Ok(Some(text)) => text.to_string_lossy(),
             _ => UNKNOWN.into(),
         }),
-        Outcome::Ended(Ending::Steps) => Err(TOO_LONG.into()),
-        Outcome::Ended(_) => Err(TOO_LARGE.into()),
-        Outcome::Returned(_) | Outcome::Said(_) | Outcome::Failed(_) => Err(UNKNOWN.into()),
+        Outcome::Aborted(AbortReason::Steps) => Err(LOAD_TIMEOUT.into()),
+        Outcome::Aborted(_) => Err(TOO_LARGE.into()),
+        Outcome::Returned(_) | Outcome::ReturnedString(_) | Outcome::Failed(_) => Err(UNKNOWN.into()),
     }
 }
 
 /// Total length of the descriptions. Functions can share one string in Lua, but each gets a copy.
 fn description_bytes(list: &Table) -> usize {
     let functions = list.sequence_values::<Table>().flatten();
-    let descriptions = functions.filter_map(|function| string(&function, "description").ok()?);
+    let descriptions = functions.filter_map(|function| string_field(&function, "description").ok()?);
     descriptions.map(|text| text.as_bytes().len()).sum()
 }
 
-fn all(list: &Table) -> LuaResult<Vec<Registered>> {
-    list.sequence_values::<Table>().map(|function| one(&function?)).collect()
+fn parse_functions(list: &Table) -> LuaResult<Vec<RegisteredFunction>> {
+    list.sequence_values::<Table>().map(|function| parse_function(&function?)).collect()
 }
 
-fn one(function: &Table) -> LuaResult<Registered> {
+fn parse_function(function: &Table) -> LuaResult<RegisteredFunction> {
     let name: LuaString = function.raw_get("function_name")?;
     let description: Option<LuaString> = function.raw_get("description")?;
     let given: Table = function.raw_get("flags")?;
@@ -52,5 +52,5 @@ fn one(function: &Table) -> LuaResult<Registered> {
         flags = flags.or(flag.expect("the prelude validates flags"));
     }
     let description = description.map(|text| text.as_bytes().to_vec());
-    Ok(Registered { name: name.to_string_lossy(), description, flags })
+    Ok(RegisteredFunction { name: name.to_string_lossy(), description, flags })
 }

@@ -18,27 +18,27 @@ use std::rc::Rc;
 
 use mlua::{Table, Value};
 use quoris_engine::scripting::{
-    Calls, MEMORY_LIMIT_MAX, Parameters, Part, Registered, Script, ScriptHost,
+    ScriptContext, MEMORY_LIMIT_MAX, Parameters, ScriptKind, RegisteredFunction, Script, ScriptHost,
 };
 use quoris_engine::{CommandError, error::Result};
 use quoris_resp::Writer;
 
 use crate::functions;
-use crate::machine::{Machine, Outcome, Terms};
-use crate::meter::Ending;
-use crate::pauses::Pauses;
-use crate::recorder::{Record, Recorder};
-use crate::replies::{self, Returned, Unsayable};
+use crate::interpreter::{Interpreter, Outcome, InterpreterConfig};
+use crate::meter::AbortReason;
+use crate::fiber::FiberControl;
+use crate::recorder::{ReplyLog, Recorder};
+use crate::replies::{self, ReplyEncoder, ReplyConversionError};
 
 const TOO_DEEP: CommandError = CommandError::fixed("ERR reached lua stack limit");
 const UNKNOWN: &str = "ERR unknown error";
 
 /// Runs the scripts of one engine.
 pub struct LuaHost {
-    shared: Option<Machine>,
-    terms: Terms,
+    shared: Option<Interpreter>,
+    config: InterpreterConfig,
     /// The buffer for recorded replies, reused from one script to the next.
-    record: Record,
+    reply_log: ReplyLog,
     memory_limit: usize,
 }
 
@@ -51,40 +51,40 @@ impl Default for LuaHost {
 impl LuaHost {
     /// Creates a host. The interpreter is created on first use.
     pub fn new() -> Self {
-        Self::on(Terms { budget: None, pauses: None })
+        Self::with_config(InterpreterConfig { budget: None, fiber_control: None })
     }
 
     /// Creates a host whose read-only scripts can be suspended when they run inside a
     /// [`Fiber`](crate::Fiber).
-    pub fn with_pauses(pauses: &Rc<Pauses>) -> Self {
-        let pauses = Some(Rc::clone(pauses));
-        Self::on(Terms { budget: None, pauses })
+    pub fn with_fibers(control: &Rc<FiberControl>) -> Self {
+        let control = Some(Rc::clone(control));
+        Self::with_config(InterpreterConfig { budget: None, fiber_control: control })
     }
 
-    fn on(terms: Terms) -> Self {
-        LuaHost { shared: None, terms, record: Record::default(), memory_limit: MEMORY_LIMIT_MAX }
+    fn with_config(config: InterpreterConfig) -> Self {
+        LuaHost { shared: None, config, reply_log: ReplyLog::default(), memory_limit: MEMORY_LIMIT_MAX }
     }
 
     /// Overrides the step budget of scripts. All replicas of a shard must use the same value.
     #[must_use]
     pub fn with_budget(mut self, steps: u32) -> Self {
-        self.terms.budget = Some(steps.into());
+        self.config.budget = Some(steps.into());
         self.shared = None;
         self
     }
 
     /// Returns the shared interpreter, creating it on first use.
-    fn shared(&mut self) -> &mut Machine {
-        let (terms, limit) = (&self.terms, self.memory_limit);
-        self.shared.get_or_insert_with(|| new_machine(false, terms, limit))
+    fn shared(&mut self) -> &mut Interpreter {
+        let (config, limit) = (&self.config, self.memory_limit);
+        self.shared.get_or_insert_with(|| new_interpreter(false, config, limit))
     }
 }
 
-fn new_machine(is_exact: bool, terms: &Terms, memory_limit: usize) -> Machine {
-    let machine = Machine::new(is_exact, terms.clone())
+fn new_interpreter(is_dedicated: bool, config: &InterpreterConfig, memory_limit: usize) -> Interpreter {
+    let interpreter = Interpreter::new(is_dedicated, config.clone())
         .expect("the prelude loads while no memory limit is set");
-    machine.meter.memory_limit.set(memory_limit);
-    machine
+    interpreter.meter.memory_limit.set(memory_limit);
+    interpreter
 }
 
 impl ScriptHost for LuaHost {
@@ -112,102 +112,102 @@ impl ScriptHost for LuaHost {
         }
     }
 
-    fn load(&mut self, library: &Rc<Script>) -> Result<Vec<Registered>, String> {
+    fn load(&mut self, library: &Rc<Script>) -> Result<Vec<RegisteredFunction>, String> {
         let limit = self.memory_limit;
         let shared = self.shared();
-        let outcome = shared.load(library).unwrap_or(Outcome::Ended(Ending::Memory));
-        if !matches!(outcome, Outcome::Ended(Ending::Memory)) {
+        let outcome = shared.load(library).unwrap_or(Outcome::Aborted(AbortReason::Memory));
+        if !matches!(outcome, Outcome::Aborted(AbortReason::Memory)) {
             let loaded = functions::registered(&outcome, limit);
             drop(outcome);
-            if shared.rest().is_err() {
+            if shared.collect_if_needed().is_err() {
                 self.shared = None;
             }
             return loaded;
         }
         self.shared = None;
-        let outcome = new_machine(true, &self.terms, self.memory_limit).load(library);
-        functions::registered(&outcome.unwrap_or(Outcome::Ended(Ending::Memory)), limit)
+        let outcome = new_interpreter(true, &self.config, self.memory_limit).load(library);
+        functions::registered(&outcome.unwrap_or(Outcome::Aborted(AbortReason::Memory)), limit)
     }
 
     fn run(
         &mut self,
         script: &Rc<Script>,
         parameters: Parameters<'_>,
-        calls: &mut dyn Calls,
+        context: &mut dyn ScriptContext,
         reply: &mut Writer<'_>,
     ) -> Result {
-        self.record.clear();
-        let LuaHost { shared, terms, record, memory_limit } = self;
-        let mut recorder = Recorder::new(calls, record, *memory_limit);
-        let shared = shared.get_or_insert_with(|| new_machine(false, terms, *memory_limit));
+        self.reply_log.clear();
+        let LuaHost { shared, config: terms, reply_log: record, memory_limit } = self;
+        let mut recorder = Recorder::new(context, record, *memory_limit);
+        let shared = shared.get_or_insert_with(|| new_interpreter(false, terms, *memory_limit));
         let outcome = shared.run(script, parameters, &mut recorder);
-        let outcome = outcome.unwrap_or(Outcome::Ended(Ending::Memory));
-        if !matches!(outcome, Outcome::Ended(Ending::Memory)) {
-            let said = conclude(shared, script, &outcome, recorder.calls(), reply);
+        let outcome = outcome.unwrap_or(Outcome::Aborted(AbortReason::Memory));
+        if !matches!(outcome, Outcome::Aborted(AbortReason::Memory)) {
+            let result = write_outcome(shared, script, &outcome, recorder.context(), reply);
             drop(outcome);
-            if shared.rest().is_err() {
+            if shared.collect_if_needed().is_err() {
                 self.shared = None;
             }
-            return said;
+            return result;
         }
         // Free the shared interpreter's memory before the rerun.
         self.shared = None;
         recorder.rewind();
-        let mut own = new_machine(true, &self.terms, self.memory_limit);
-        let outcome = own.run(script, parameters, &mut recorder);
-        let outcome = outcome.unwrap_or(Outcome::Ended(Ending::Memory));
-        conclude(&own, script, &outcome, recorder.calls(), reply)
+        let mut dedicated = new_interpreter(true, &self.config, self.memory_limit);
+        let outcome = dedicated.run(script, parameters, &mut recorder);
+        let outcome = outcome.unwrap_or(Outcome::Aborted(AbortReason::Memory));
+        write_outcome(&dedicated, script, &outcome, recorder.context(), reply)
     }
 
     fn memory_bytes(&self) -> usize {
-        self.shared.as_ref().map_or(0, Machine::memory_bytes)
+        self.shared.as_ref().map_or(0, Interpreter::memory_bytes)
     }
 
-    fn forget(&mut self) {
+    fn reset(&mut self) {
         self.shared = None;
     }
 }
 
 /// Writes the script's result to `reply`, or returns its error.
-fn conclude(
-    machine: &Machine,
+fn write_outcome(
+    interpreter: &Interpreter,
     script: &Script,
     outcome: &Outcome,
-    calls: &dyn Calls,
+    context: &dyn ScriptContext,
     reply: &mut Writer<'_>,
 ) -> Result {
     match outcome {
-        Outcome::Said(text) => {
+        Outcome::ReturnedString(text) => {
             reply.bulk(text);
             Ok(())
         }
         Outcome::Returned(value) => {
-            let (meter, mark) = (&*machine.meter, reply.mark());
+            let (meter, mark) = (&*interpreter.meter, reply.mark());
             let protocol = meter.protocol.get();
-            let mut returned = Returned { reply, protocol, meter, mark, calls };
-            returned.write(value, 0).map_err(|unsayable| match unsayable {
-                Unsayable::TooDeep => TOO_DEEP,
-                Unsayable::TooMuch => ended(machine, script, meter.ending()),
-                Unsayable::Lua(error) => CommandError::text(format!("ERR {error}")),
+            let mut encoder = ReplyEncoder { reply, protocol, meter, mark, context };
+            encoder.write(value, 0).map_err(|unsayable| match unsayable {
+                ReplyConversionError::TooDeep => TOO_DEEP,
+                ReplyConversionError::Aborted => aborted_error(interpreter, script, meter.abort_reason()),
+                ReplyConversionError::Lua(error) => CommandError::text(format!("ERR {error}")),
             })
         }
         Outcome::Failed(Value::Table(error)) => {
-            let failure = failure(script, error);
-            calls.answers(failure.as_str(), replies::is_known(error));
+            let failure = script_error(script, error);
+            context.on_error_reply(failure.as_str(), replies::is_from_command(error));
             Err(failure)
         }
         Outcome::Failed(_) => Err(CommandError::fixed(UNKNOWN)),
-        Outcome::Ended(ending) => Err(ended(machine, script, Some(*ending))),
+        Outcome::Aborted(abort_reason) => Err(aborted_error(interpreter, script, Some(*abort_reason))),
     }
 }
 
 /// Formats a script's error table as `<text> script: <sha>, on <source>:<line>.`
-fn failure(script: &Script, error: &Table) -> CommandError {
-    let text = replies::string(error, "err").ok().flatten();
+fn script_error(script: &Script, error: &Table) -> CommandError {
+    let text = replies::string_field(error, "err").ok().flatten();
     let text = text.map_or_else(|| UNKNOWN.into(), |text| text.to_string_lossy());
     // Redis treats the message as a C string, which ends at the first NUL.
     let text = text.split('\0').next().unwrap_or_default();
-    let source = replies::string(error, "source").ok().flatten();
+    let source = replies::string_field(error, "source").ok().flatten();
     let line = error.raw_get::<Option<f64>>("line").ok().flatten();
     match (source, line) {
         (Some(source), Some(line)) => {
@@ -218,22 +218,22 @@ fn failure(script: &Script, error: &Table) -> CommandError {
     }
 }
 
-fn ended(machine: &Machine, script: &Script, ending: Option<Ending>) -> CommandError {
-    let why = match ending {
-        Some(Ending::Killed) => return killed(script, machine.meter.killed_at()),
-        Some(Ending::Steps) | None => {
-            format!("ran for more than {} instructions", machine.meter.budget())
+fn aborted_error(interpreter: &Interpreter, script: &Script, abort_reason: Option<AbortReason>) -> CommandError {
+    let reason = match abort_reason {
+        Some(AbortReason::Killed) => return killed_error(script, interpreter.meter.killed_at()),
+        Some(AbortReason::Steps) | None => {
+            format!("ran for more than {} instructions", interpreter.meter.budget())
         }
-        Some(Ending::Memory) => "needs more memory than a script may have".into(),
+        Some(AbortReason::Memory) => "needs more memory than a script may have".into(),
     };
-    CommandError::text(format!("ERR The script {why} and was ended script: {}", script.title()))
+    CommandError::text(format!("ERR The script {reason} and was ended script: {}", script.title()))
 }
 
-fn killed(script: &Script, place: Option<(String, usize)>) -> CommandError {
-    let place = place.map(|(source, line)| format!(", on {source}:{line}.")).unwrap_or_default();
-    let by = if script.part == Part::Whole { "SCRIPT" } else { "FUNCTION" };
+fn killed_error(script: &Script, location: Option<(String, usize)>) -> CommandError {
+    let location = location.map(|(source, line)| format!(", on {source}:{line}.")).unwrap_or_default();
+    let command = if script.kind == ScriptKind::Eval { "SCRIPT" } else { "FUNCTION" };
     let title = script.title();
     CommandError::text(format!(
-        "ERR Script killed by user with {by} KILL... script: {title}{place}"
+        "ERR Script killed by user with {command} KILL... script: {title}{location}"
     ))
 }

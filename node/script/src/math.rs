@@ -5,7 +5,7 @@ use std::rc::Rc;
 
 use mlua::{Lua, MultiValue, Result, Table, Value};
 
-use crate::api::{Answer, complaint, integer, number};
+use crate::api::{HostReturn, bad_argument, integer, number};
 use crate::meter::Meter;
 
 type Unary = fn(f64) -> f64;
@@ -32,35 +32,35 @@ pub(crate) fn functions(lua: &Lua, meter: &Rc<Meter>) -> Result<Table> {
     let table = lua.create_table()?;
     for (name, function) in UNARY {
         let raw = lua.create_function(move |lua, args: MultiValue| {
-            let found = number(&args, 0, name).map(|x| Value::Number(function(x)));
-            Answer::of(lua, found)
+            let result = number(&args, 0, name).map(|x| Value::Number(function(x)));
+            HostReturn::new(lua, result)
         })?;
         table.raw_set(name, raw)?;
     }
     for (name, function) in BINARY {
         let raw = lua.create_function(move |lua, args: MultiValue| {
             let x = number(&args, 0, name);
-            let found = x.and_then(|x| Ok(Value::Number(function(x, number(&args, 1, name)?))));
-            Answer::of(lua, found)
+            let result = x.and_then(|x| Ok(Value::Number(function(x, number(&args, 1, name)?))));
+            HostReturn::new(lua, result)
         })?;
         table.raw_set(name, raw)?;
     }
-    let drawn = meter.clone();
+    let random_meter = meter.clone();
     table.raw_set(
         "random",
         lua.create_function(move |lua, args: MultiValue| {
-            Answer::of(lua, random(&drawn, &args).map(Value::Number))
+            HostReturn::new(lua, random(&random_meter, &args).map(Value::Number))
         })?,
     )?;
-    let seeded = meter.clone();
+    let seed_meter = meter.clone();
     table.raw_set(
         "randomseed",
         lua.create_function(move |lua, args: MultiValue| {
             let seed = integer(&args, 0, "randomseed");
-            Answer::of(
+            HostReturn::new(
                 lua,
                 seed.map(|seed| {
-                    seeded.seed_random(seed as i32);
+                    seed_meter.seed_random(seed as i32);
                     Value::Nil
                 }),
             )
@@ -78,14 +78,14 @@ fn random(meter: &Meter, args: &MultiValue) -> core::result::Result<f64, String>
         1 => {
             let upper = integer(args, 0, "random")?;
             if upper < 1 {
-                return Err(complaint(1, "random", "interval is empty"));
+                return Err(bad_argument(1, "random", "interval is empty"));
             }
             Ok(libm::floor(fraction * upper as f64) + 1.0)
         }
         2 => {
             let (lower, upper) = (integer(args, 0, "random")?, integer(args, 1, "random")?);
             if lower > upper {
-                return Err(complaint(2, "random", "interval is empty"));
+                return Err(bad_argument(2, "random", "interval is empty"));
             }
             Ok(libm::floor(fraction * upper.wrapping_sub(lower).wrapping_add(1) as f64)
                 + lower as f64)

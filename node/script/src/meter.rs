@@ -17,13 +17,13 @@ use crate::libraries::JsonSettings;
 /// scripts is a shard setting.
 pub(crate) const STEPS_MAX: i64 = 100_000_000;
 /// The number of instructions between budget checks.
-pub(crate) const PERIOD: u32 = 1000;
+pub(crate) const HOOK_PERIOD: u32 = 1000;
 /// The base cost of a command, in steps.
 pub(crate) const CALL_STEPS: i64 = 100;
 pub(crate) const BYTES_PER_STEP: usize = 64;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Ending {
+pub(crate) enum AbortReason {
     /// The script exhausted its step budget.
     Steps,
     /// The script exceeded the memory limit.
@@ -36,10 +36,10 @@ pub(crate) enum Ending {
 #[derive(Debug)]
 pub(crate) struct Meter {
     budget: Cell<i64>,
-    left: Cell<i64>,
+    remaining: Cell<i64>,
     /// Bytes; see [`quoris_engine::scripting::memory_limit`].
     pub memory_limit: Cell<usize>,
-    ending: Cell<Option<Ending>>,
+    abort_reason: Cell<Option<AbortReason>>,
     /// The source and line at which the script was killed.
     killed_at: RefCell<Option<(String, usize)>>,
     /// The 48-bit state of the `math.random` generator.
@@ -48,26 +48,26 @@ pub(crate) struct Meter {
     pub protocol: Cell<Protocol>,
     /// Whether `tostring` has numbered objects, in which case the prelude must be reset after the
     /// script.
-    pub numbers_objects: Cell<bool>,
+    pub has_numbered_objects: Cell<bool>,
     /// Whether the interpreter was created for this script alone, so that its memory usage is
     /// deterministic.
-    pub is_exact: bool,
+    pub is_dedicated: bool,
     /// The script's `cjson` settings.
     pub json: JsonSettings,
 }
 
 impl Meter {
-    pub(crate) fn new(is_exact: bool) -> Self {
+    pub(crate) fn new(is_dedicated: bool) -> Self {
         Meter {
             budget: Cell::new(STEPS_MAX),
-            left: Cell::new(STEPS_MAX),
+            remaining: Cell::new(STEPS_MAX),
             memory_limit: Cell::new(MEMORY_LIMIT_MAX),
-            ending: Cell::new(None),
+            abort_reason: Cell::new(None),
             killed_at: RefCell::default(),
             random: Cell::new(0),
             protocol: Cell::new(Protocol::Resp2),
-            numbers_objects: Cell::new(false),
-            is_exact,
+            has_numbered_objects: Cell::new(false),
+            is_dedicated,
             json: JsonSettings::default(),
         }
     }
@@ -75,8 +75,8 @@ impl Meter {
     /// Resets the state for a new script with `budget` steps.
     pub(crate) fn begin(&self, seed: u64, budget: i64) {
         self.budget.set(budget);
-        self.left.set(budget);
-        self.ending.set(None);
+        self.remaining.set(budget);
+        self.abort_reason.set(None);
         self.random.set(seed & RANDOM_MASK);
         self.protocol.set(Protocol::Resp2);
         self.json.reset();
@@ -85,12 +85,12 @@ impl Meter {
     /// Deducts `steps` from the budget. Returns true if the script is aborted, for this or any
     /// other reason.
     pub(crate) fn charge(&self, steps: i64) -> bool {
-        let left = self.left.get().saturating_sub(steps);
-        self.left.set(left);
-        if left < 0 {
-            self.end(Ending::Steps);
+        let remaining = self.remaining.get().saturating_sub(steps);
+        self.remaining.set(remaining);
+        if remaining < 0 {
+            self.abort(AbortReason::Steps);
         }
-        self.ending.get().is_some()
+        self.abort_reason.get().is_some()
     }
 
     /// Like [`Self::charge`], for processing `bytes` bytes.
@@ -108,14 +108,14 @@ impl Meter {
 
     /// Returns the number of steps used so far.
     pub(crate) fn used(&self) -> i64 {
-        self.budget.get() - self.left.get()
+        self.budget.get() - self.remaining.get()
     }
 
     /// Aborts the script as killed at `location`, unless it is already aborted.
-    pub(crate) fn kill(&self, place: Option<(String, usize)>) {
-        if self.ending().is_none() {
-            self.killed_at.replace(place);
-            self.end(Ending::Killed);
+    pub(crate) fn kill(&self, location: Option<(String, usize)>) {
+        if self.abort_reason().is_none() {
+            self.killed_at.replace(location);
+            self.abort(AbortReason::Killed);
         }
     }
 
@@ -128,12 +128,12 @@ impl Meter {
     }
 
     /// Marks the script as aborted. The first reason is kept.
-    pub(crate) fn end(&self, why: Ending) {
-        self.ending.set(self.ending.get().or(Some(why)));
+    pub(crate) fn abort(&self, reason: AbortReason) {
+        self.abort_reason.set(self.abort_reason.get().or(Some(reason)));
     }
 
-    pub(crate) fn ending(&self) -> Option<Ending> {
-        self.ending.get()
+    pub(crate) fn abort_reason(&self) -> Option<AbortReason> {
+        self.abort_reason.get()
     }
 
     /// Implements `math.randomseed` with the same seeding as Redis's generator.

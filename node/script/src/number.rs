@@ -14,13 +14,13 @@ pub(crate) fn general(value: f64, precision: usize) -> String {
     let exponent: i32 = exponent.parse().expect("the exponent is an integer");
     if exponent < -4 || exponent >= precision as i32 {
         let sign = if exponent < 0 { '-' } else { '+' };
-        return format!("{}e{sign}{:02}", without_zeros(digits), exponent.abs());
+        return format!("{}e{sign}{:02}", trim_trailing_zeros(digits), exponent.abs());
     }
     let decimals = (precision as i32 - 1 - exponent) as usize;
-    without_zeros(&format!("{value:.decimals$}")).to_string()
+    trim_trailing_zeros(&format!("{value:.decimals$}")).to_string()
 }
 
-fn without_zeros(digits: &str) -> &str {
+fn trim_trailing_zeros(digits: &str) -> &str {
     if !digits.contains('.') {
         return digits;
     }
@@ -37,7 +37,7 @@ mod tests {
     use super::general;
 
     #[test]
-    fn numbers_look_as_c_prints_them() {
+    fn general_format_matches_printf() {
         for (value, precision, text) in [
             (0.0, 17, "0"),
             (-0.0, 17, "-0"),

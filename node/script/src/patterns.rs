@@ -17,11 +17,11 @@ const DEPTH_MAX: usize = 200;
 const PERIOD: u32 = 1024;
 
 /// The error is Lua's message for an invalid pattern, or `budget` if the script was aborted.
-pub(crate) type Matched<T> = Result<T, &'static str>;
+pub(crate) type MatchResult<T> = Result<T, &'static str>;
 
 /// The state of a capture: unfinished, a position capture `()`, or closed with this length.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Length {
+enum CaptureState {
     Open,
     Position,
     Closed(usize),
@@ -42,7 +42,7 @@ pub(crate) struct Matcher<'a> {
     meter: &'a Meter,
     subject: &'a [u8],
     pattern: &'a [u8],
-    captures: [(usize, Length); CAPTURES_MAX],
+    captures: [(usize, CaptureState); CAPTURES_MAX],
     level: usize,
     depth: usize,
     steps: u32,
@@ -50,12 +50,12 @@ pub(crate) struct Matcher<'a> {
 
 impl<'a> Matcher<'a> {
     pub(crate) fn new(meter: &'a Meter, subject: &'a [u8], pattern: &'a [u8]) -> Self {
-        let end = memchr(pattern);
+        let end = len_before_nul(pattern);
         Matcher {
             meter,
             subject,
             pattern: &pattern[..end],
-            captures: [(0, Length::Open); CAPTURES_MAX],
+            captures: [(0, CaptureState::Open); CAPTURES_MAX],
             level: 0,
             depth: 0,
             steps: 0,
@@ -68,24 +68,24 @@ impl<'a> Matcher<'a> {
         &mut self,
         from: usize,
         is_anchored: bool,
-    ) -> Matched<Option<(usize, usize)>> {
+    ) -> MatchResult<Option<(usize, usize)>> {
         for start in from..=self.subject.len() {
             self.level = 0;
             self.depth = 0;
             if let Some(end) = self.matches(start, 0)? {
-                self.settle()?;
+                self.flush_steps()?;
                 return Ok(Some((start, end)));
             }
             if is_anchored {
                 break;
             }
         }
-        self.settle()?;
+        self.flush_steps()?;
         Ok(None)
     }
 
     /// Returns the number of explicit captures in the last match.
-    pub(crate) fn level(&self) -> usize {
+    pub(crate) fn capture_count(&self) -> usize {
         self.level
     }
 
@@ -96,7 +96,7 @@ impl<'a> Matcher<'a> {
     }
 
     /// Returns capture `at` (0-based) of the last match, whose bounds are `whole`.
-    pub(crate) fn capture(&self, at: usize, whole: (usize, usize)) -> Matched<Capture> {
+    pub(crate) fn capture(&self, at: usize, whole: (usize, usize)) -> MatchResult<Capture> {
         if at >= self.level {
             return if at == 0 {
                 Ok(Capture::Text(whole.0, whole.1))
@@ -104,49 +104,49 @@ impl<'a> Matcher<'a> {
                 Err("invalid capture index")
             };
         }
-        let (start, length) = self.captures[at];
-        match length {
-            Length::Open => Err("unfinished capture"),
-            Length::Position => Ok(Capture::Position(start + 1)),
-            Length::Closed(len) => Ok(Capture::Text(start, start + len)),
+        let (start, state) = self.captures[at];
+        match state {
+            CaptureState::Open => Err("unfinished capture"),
+            CaptureState::Position => Ok(Capture::Position(start + 1)),
+            CaptureState::Closed(len) => Ok(Capture::Text(start, start + len)),
         }
     }
 
-    fn step(&mut self) -> Matched<()> {
+    fn step(&mut self) -> MatchResult<()> {
         self.steps += 1;
-        if self.steps < PERIOD { Ok(()) } else { self.settle() }
+        if self.steps < PERIOD { Ok(()) } else { self.flush_steps() }
     }
 
     /// Charges the accumulated steps to the budget.
-    fn settle(&mut self) -> Matched<()> {
+    fn flush_steps(&mut self) -> MatchResult<()> {
         let steps = std::mem::take(&mut self.steps);
         if self.meter.charge(steps.into()) { Err("budget") } else { Ok(()) }
     }
 
     /// Returns the pattern byte at `offset`, or NUL past the end.
-    fn at(&self, place: usize) -> u8 {
-        self.pattern.get(place).copied().unwrap_or(0)
+    fn at(&self, offset: usize) -> u8 {
+        self.pattern.get(offset).copied().unwrap_or(0)
     }
 
     /// Matches the pattern from `p` against the subject from `s`, and returns the end of the match.
-    fn matches(&mut self, s: usize, p: usize) -> Matched<Option<usize>> {
+    fn matches(&mut self, s: usize, p: usize) -> MatchResult<Option<usize>> {
         if self.depth == DEPTH_MAX {
             return Err("pattern too complex");
         }
         self.depth += 1;
-        let found = self.items(s, p);
+        let found = self.match_items(s, p);
         self.depth -= 1;
         found
     }
 
-    fn items(&mut self, mut s: usize, mut p: usize) -> Matched<Option<usize>> {
+    fn match_items(&mut self, mut s: usize, mut p: usize) -> MatchResult<Option<usize>> {
         loop {
             self.step()?;
             match self.at(p) {
                 0 => return Ok(Some(s)),
-                b'(' if self.at(p + 1) == b')' => return self.open(s, p + 2, Length::Position),
-                b'(' => return self.open(s, p + 1, Length::Open),
-                b')' => return self.close(s, p + 1),
+                b'(' if self.at(p + 1) == b')' => return self.open_capture(s, p + 2, CaptureState::Position),
+                b'(' => return self.open_capture(s, p + 1, CaptureState::Open),
+                b')' => return self.close_capture(s, p + 1),
                 b'$' if self.at(p + 1) == 0 => {
                     return Ok((s == self.subject.len()).then_some(s));
                 }
@@ -161,7 +161,7 @@ impl<'a> Matcher<'a> {
                     continue;
                 }
                 b'%' if self.at(p + 1).is_ascii_digit() => {
-                    let Some(end) = self.repeated(s, self.at(p + 1))? else { return Ok(None) };
+                    let Some(end) = self.back_reference(s, self.at(p + 1))? else { return Ok(None) };
                     (s, p) = (end, p + 2);
                     continue;
                 }
@@ -170,24 +170,24 @@ impl<'a> Matcher<'a> {
             let end = self.class_end(p)?;
             match self.at(end) {
                 b'?' => {
-                    if self.is_single(s, p, end)?
+                    if self.matches_single(s, p, end)?
                         && let Some(found) = self.matches(s + 1, end + 1)?
                     {
                         return Ok(Some(found));
                     }
                     p = end + 1;
                 }
-                b'*' => return self.longest(s, p, end),
-                b'+' if self.is_single(s, p, end)? => return self.longest(s + 1, p, end),
-                b'-' => return self.shortest(s, p, end),
-                _ if self.at(end) != b'+' && self.is_single(s, p, end)? => (s, p) = (s + 1, end),
+                b'*' => return self.match_greedy(s, p, end),
+                b'+' if self.matches_single(s, p, end)? => return self.match_greedy(s + 1, p, end),
+                b'-' => return self.match_lazy(s, p, end),
+                _ if self.at(end) != b'+' && self.matches_single(s, p, end)? => (s, p) = (s + 1, end),
                 _ => return Ok(None),
             }
         }
     }
 
     /// Returns the offset after the single-character item that starts at `p`.
-    fn class_end(&self, p: usize) -> Matched<usize> {
+    fn class_end(&self, p: usize) -> MatchResult<usize> {
         match self.at(p) {
             b'%' if self.at(p + 1) == 0 => Err("malformed pattern (ends with '%')"),
             b'%' => Ok(p + 2),
@@ -212,7 +212,7 @@ impl<'a> Matcher<'a> {
     }
 
     /// Returns whether the subject byte at `s` matches the item at `p..end`.
-    fn is_single(&mut self, s: usize, p: usize, end: usize) -> Matched<bool> {
+    fn matches_single(&mut self, s: usize, p: usize, end: usize) -> MatchResult<bool> {
         self.step()?;
         let Some(&byte) = self.subject.get(s) else { return Ok(false) };
         Ok(match self.at(p) {
@@ -223,7 +223,7 @@ impl<'a> Matcher<'a> {
                 self.steps += ((end - p) / 8) as u32;
                 self.is_in_set(byte, p, end - 1)
             }
-            own => own == byte,
+            literal => literal == byte,
         })
     }
 
@@ -252,9 +252,9 @@ impl<'a> Matcher<'a> {
         is_complement
     }
 
-    fn longest(&mut self, s: usize, p: usize, end: usize) -> Matched<Option<usize>> {
+    fn match_greedy(&mut self, s: usize, p: usize, end: usize) -> MatchResult<Option<usize>> {
         let mut last = s;
-        while self.is_single(last, p, end)? {
+        while self.matches_single(last, p, end)? {
             last += 1;
         }
         for from in (s..=last).rev() {
@@ -265,23 +265,23 @@ impl<'a> Matcher<'a> {
         Ok(None)
     }
 
-    fn shortest(&mut self, mut s: usize, p: usize, end: usize) -> Matched<Option<usize>> {
+    fn match_lazy(&mut self, mut s: usize, p: usize, end: usize) -> MatchResult<Option<usize>> {
         loop {
             if let Some(found) = self.matches(s, end + 1)? {
                 return Ok(Some(found));
             }
-            if !self.is_single(s, p, end)? {
+            if !self.matches_single(s, p, end)? {
                 return Ok(None);
             }
             s += 1;
         }
     }
 
-    fn open(&mut self, s: usize, p: usize, length: Length) -> Matched<Option<usize>> {
+    fn open_capture(&mut self, s: usize, p: usize, state: CaptureState) -> MatchResult<Option<usize>> {
         if self.level >= CAPTURES_MAX {
             return Err("too many captures");
         }
-        self.captures[self.level] = (s, length);
+        self.captures[self.level] = (s, state);
         self.level += 1;
         let found = self.matches(s, p)?;
         if found.is_none() {
@@ -290,19 +290,19 @@ impl<'a> Matcher<'a> {
         Ok(found)
     }
 
-    fn close(&mut self, s: usize, p: usize) -> Matched<Option<usize>> {
-        let open = (0..self.level).rev().find(|at| self.captures[*at].1 == Length::Open);
+    fn close_capture(&mut self, s: usize, p: usize) -> MatchResult<Option<usize>> {
+        let open = (0..self.level).rev().find(|at| self.captures[*at].1 == CaptureState::Open);
         let at = open.ok_or("invalid pattern capture")?;
-        self.captures[at].1 = Length::Closed(s - self.captures[at].0);
+        self.captures[at].1 = CaptureState::Closed(s - self.captures[at].0);
         let found = self.matches(s, p)?;
         if found.is_none() {
-            self.captures[at].1 = Length::Open;
+            self.captures[at].1 = CaptureState::Open;
         }
         Ok(found)
     }
 
     /// Matches `%b()`. Returns the offset after the delimiter that closes the one at `s`.
-    fn balanced(&mut self, s: usize, p: usize) -> Matched<Option<usize>> {
+    fn balanced(&mut self, s: usize, p: usize) -> MatchResult<Option<usize>> {
         let (open, close) = (self.at(p), self.at(p + 1));
         if open == 0 || close == 0 {
             return Err("unbalanced pattern");
@@ -328,7 +328,7 @@ impl<'a> Matcher<'a> {
 
     /// Matches `%f[set]`. Returns the pattern offset after the set if `s` is a transition into the
     /// set.
-    fn frontier(&mut self, s: usize, p: usize) -> Matched<Option<usize>> {
+    fn frontier(&mut self, s: usize, p: usize) -> MatchResult<Option<usize>> {
         if self.at(p) != b'[' {
             return Err("missing '[' after '%f' in pattern");
         }
@@ -340,19 +340,19 @@ impl<'a> Matcher<'a> {
     }
 
     /// Matches a back reference such as `%1`. Returns the subject offset after it.
-    fn repeated(&mut self, s: usize, digit: u8) -> Matched<Option<usize>> {
+    fn back_reference(&mut self, s: usize, digit: u8) -> MatchResult<Option<usize>> {
         let at = usize::from(digit).wrapping_sub(usize::from(b'1'));
-        if at >= self.level || self.captures[at].1 == Length::Open {
+        if at >= self.level || self.captures[at].1 == CaptureState::Open {
             return Err("invalid capture index");
         }
-        let (start, Length::Closed(len)) = self.captures[at] else { return Ok(None) };
+        let (start, CaptureState::Closed(len)) = self.captures[at] else { return Ok(None) };
         self.steps += (len / 8) as u32;
         let is_here = self.subject[s..].starts_with(&self.subject[start..start + len]);
         Ok(is_here.then_some(s + len))
     }
 }
 
-fn memchr(pattern: &[u8]) -> usize {
+fn len_before_nul(pattern: &[u8]) -> usize {
     pattern.iter().position(|byte| *byte == 0).unwrap_or(pattern.len())
 }
 

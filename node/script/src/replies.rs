@@ -3,16 +3,16 @@
 //! Source: <https://redis.io/docs/latest/develop/programmability/lua-api/#data-type-conversion>.
 
 use mlua::{LuaString, Result, Table, Value};
-use quoris_engine::scripting::Calls;
+use quoris_engine::scripting::ScriptContext;
 use quoris_resp::{Protocol, Writer};
 
-use crate::meter::{Ending, Meter};
+use crate::meter::{AbortReason, Meter};
 
 /// The maximum nesting depth of tables in a reply, which protects the stack.
 const DEPTH_MAX: usize = 128;
 
 /// Writes a script's return value as a reply.
-pub(crate) struct Returned<'w, 'o> {
+pub(crate) struct ReplyEncoder<'w, 'o> {
     pub reply: &'w mut Writer<'o>,
     /// The protocol selected with `redis.setresp`, which determines how booleans are converted.
     pub protocol: Protocol,
@@ -21,39 +21,39 @@ pub(crate) struct Returned<'w, 'o> {
     /// The output offset at which the reply starts.
     pub mark: usize,
     /// Notified of error replies, for the error statistics.
-    pub calls: &'w dyn Calls,
+    pub context: &'w dyn ScriptContext,
 }
 
-pub(crate) enum Unsayable {
+pub(crate) enum ReplyConversionError {
     TooDeep,
     /// The script exhausted its step budget or its memory limit.
-    TooMuch,
+    Aborted,
     Lua(mlua::Error),
 }
 
-impl From<mlua::Error> for Unsayable {
+impl From<mlua::Error> for ReplyConversionError {
     fn from(error: mlua::Error) -> Self {
-        Unsayable::Lua(error)
+        ReplyConversionError::Lua(error)
     }
 }
 
-type Said = core::result::Result<(), Unsayable>;
+type ConversionResult = core::result::Result<(), ReplyConversionError>;
 
-impl Returned<'_, '_> {
-    pub(crate) fn write(&mut self, value: &Value, depth: usize) -> Said {
+impl ReplyEncoder<'_, '_> {
+    pub(crate) fn write(&mut self, value: &Value, depth: usize) -> ConversionResult {
         if self.reply.mark() - self.mark > self.meter.memory_limit.get() {
-            self.meter.end(Ending::Memory);
+            self.meter.abort(AbortReason::Memory);
         }
         if self.meter.charge(1) {
-            return Err(Unsayable::TooMuch);
+            return Err(ReplyConversionError::Aborted);
         }
         match value {
             Value::String(text) => self.reply.bulk(&text.as_bytes()),
             Value::Integer(number) => self.reply.integer(*number),
             Value::Number(number) => self.reply.integer(truncated(*number)),
-            Value::Boolean(truth) if self.protocol == Protocol::Resp3 => self.reply.boolean(*truth),
+            Value::Boolean(boolean) if self.protocol == Protocol::Resp3 => self.reply.boolean(*boolean),
             Value::Boolean(true) => self.reply.integer(1),
-            Value::Table(_) if depth == DEPTH_MAX => return Err(Unsayable::TooDeep),
+            Value::Table(_) if depth == DEPTH_MAX => return Err(ReplyConversionError::TooDeep),
             Value::Table(table) => self.table(table, depth)?,
             _ => self.reply.null(),
         }
@@ -62,13 +62,13 @@ impl Returned<'_, '_> {
 
     /// Writes a table as an error, a status or a RESP3 type if it has the corresponding field, and
     /// otherwise as an array up to the first nil.
-    fn table(&mut self, table: &Table, depth: usize) -> Said {
-        if let Some(text) = string(table, "err")? {
+    fn table(&mut self, table: &Table, depth: usize) -> ConversionResult {
+        if let Some(text) = string_field(table, "err")? {
             self.text(b'-', &text.as_bytes());
-            self.calls.answers(&text.to_string_lossy(), is_known(table));
+            self.context.on_error_reply(&text.to_string_lossy(), is_from_command(table));
             return Ok(());
         }
-        if let Some(text) = string(table, "ok")? {
+        if let Some(text) = string_field(table, "ok")? {
             self.text(b'+', &text.as_bytes());
             return Ok(());
         }
@@ -87,13 +87,13 @@ impl Returned<'_, '_> {
         if let Value::Table(set) = table.raw_get("set")? {
             return self.pairs(&set, false, depth);
         }
-        if let Some(digits) = string(table, "big_number")? {
+        if let Some(digits) = string_field(table, "big_number")? {
             self.big_number(&digits.as_bytes());
             return Ok(());
         }
         if let Value::Table(verbatim) = table.raw_get("verbatim_string")?
             && let (Some(format), Some(text)) =
-                (string(&verbatim, "format")?, string(&verbatim, "string")?)
+                (string_field(&verbatim, "format")?, string_field(&verbatim, "string")?)
         {
             self.verbatim(&format.as_bytes(), &text.as_bytes());
             return Ok(());
@@ -101,8 +101,8 @@ impl Returned<'_, '_> {
         self.array(table, depth)
     }
 
-    fn array(&mut self, table: &Table, depth: usize) -> Said {
-        let begun = self.reply.open();
+    fn array(&mut self, table: &Table, depth: usize) -> ConversionResult {
+        let header = self.reply.open();
         let mut len = 0;
         loop {
             let value: Value = table.raw_get(len + 1)?;
@@ -112,13 +112,13 @@ impl Returned<'_, '_> {
             self.write(&value, depth + 1)?;
             len += 1;
         }
-        self.reply.close_array(begun, len);
+        self.reply.close_array(header, len);
         Ok(())
     }
 
     /// Writes a table's keys and values as a map, or only its keys as a set.
-    fn pairs(&mut self, table: &Table, is_map: bool, depth: usize) -> Said {
-        let begun = self.reply.open();
+    fn pairs(&mut self, table: &Table, is_map: bool, depth: usize) -> ConversionResult {
+        let header = self.reply.open();
         let mut len = 0;
         for pair in table.pairs::<Value, Value>() {
             let (key, value) = pair?;
@@ -129,9 +129,9 @@ impl Returned<'_, '_> {
             len += 1;
         }
         if is_map {
-            self.reply.close_map(begun, len);
+            self.reply.close_map(header, len);
         } else {
-            self.reply.close_set(begun, len);
+            self.reply.close_set(header, len);
         }
         Ok(())
     }
@@ -169,12 +169,12 @@ impl Returned<'_, '_> {
 }
 
 /// Returns whether an error table came from a command, so that the error has already been counted.
-pub(crate) fn is_known(error: &Table) -> bool {
+pub(crate) fn is_from_command(error: &Table) -> bool {
     matches!(error.raw_get("ignore_error_stats_update"), Ok(Value::Boolean(true)))
 }
 
 /// Returns the field `name` if it is a string.
-pub(crate) fn string(table: &Table, name: &str) -> Result<Option<LuaString>> {
+pub(crate) fn string_field(table: &Table, name: &str) -> Result<Option<LuaString>> {
     Ok(match table.raw_get(name)? {
         Value::String(text) => Some(text),
         _ => None,

@@ -10,18 +10,18 @@ use mlua::{Lua, LuaString, MultiValue, Result, Table, Value};
 
 use crate::api::{integer, text};
 use crate::buffer::Buffer;
-use crate::libraries::{Answer, Native, library};
+use crate::libraries::{NativeResult, NativeFn, library};
 use crate::meter::Meter;
 use crate::patterns::{Capture, Matcher};
 
-const FUNCTIONS: &[(&str, Native)] = &[
+const FUNCTIONS: &[(&str, NativeFn)] = &[
     ("find", |lua, meter, args| search(lua, meter, args, true)),
     ("match", |lua, meter, args| search(lua, meter, args, false)),
     ("rep", rep),
 ];
 
 /// The primitives from which the prelude builds `gmatch` and `gsub`.
-const PARTS: &[(&str, Native)] = &[("both", both), ("scan", scan), ("replace", replace)];
+const PRIMITIVES: &[(&str, NativeFn)] = &[("both", subject_and_pattern), ("scan", scan), ("replace", replace)];
 
 /// A pattern without any of these characters is searched for literally.
 const SPECIAL: &[u8] = b"^$*+?.([%-";
@@ -32,20 +32,20 @@ pub(crate) fn functions(lua: &Lua, meter: &Rc<Meter>) -> Result<Table> {
 }
 
 /// Returns the functions that the prelude calls.
-pub(crate) fn parts(lua: &Lua, meter: &Rc<Meter>) -> Result<Table> {
-    library(lua, meter, PARTS)
+pub(crate) fn primitives(lua: &Lua, meter: &Rc<Meter>) -> Result<Table> {
+    library(lua, meter, PRIMITIVES)
 }
 
 /// `string.rep`. The size of the result is checked before it is allocated.
-fn rep(lua: &Lua, meter: &Meter, args: &MultiValue) -> Answer {
-    let piece = text(args, 0, "rep")?;
+fn rep(lua: &Lua, meter: &Meter, args: &MultiValue) -> NativeResult {
+    let unit = text(args, 0, "rep")?;
     let times = usize::try_from(integer(args, 1, "rep")?).unwrap_or(0);
-    if piece.len().saturating_mul(times) > meter.memory_limit.get() {
+    if unit.len().saturating_mul(times) > meter.memory_limit.get() {
         return Err("not enough memory".into());
     }
-    meter.charge_bytes(piece.len() * times);
-    let made = if piece.is_empty() { Vec::new() } else { piece.repeat(times) };
-    Ok(one(Value::String(lua.create_string(made)?)))
+    meter.charge_bytes(unit.len() * times);
+    let repeated = if unit.is_empty() { Vec::new() } else { unit.repeat(times) };
+    Ok(one(Value::String(lua.create_string(repeated)?)))
 }
 
 fn one(value: Value) -> MultiValue {
@@ -53,7 +53,7 @@ fn one(value: Value) -> MultiValue {
 }
 
 /// Returns an argument as a Lua string, which avoids copying a long one.
-fn string(lua: &Lua, args: &MultiValue, at: usize, function: &str) -> Answer<LuaString> {
+fn string(lua: &Lua, args: &MultiValue, at: usize, function: &str) -> NativeResult<LuaString> {
     match args.get(at) {
         Some(Value::String(text)) => Ok(text.clone()),
         _ => Ok(lua.create_string(text(args, at, function)?)?),
@@ -62,7 +62,7 @@ fn string(lua: &Lua, args: &MultiValue, at: usize, function: &str) -> Answer<Lua
 
 /// Converts the optional start position in argument `at` to a 0-based offset. The position is
 /// 1-based, or counts from the end if negative.
-fn place(args: &MultiValue, at: usize, function: &str, len: usize) -> Answer<usize> {
+fn start_offset(args: &MultiValue, at: usize, function: &str, len: usize) -> NativeResult<usize> {
     if args.get(at).is_none_or(Value::is_nil) {
         return Ok(0);
     }
@@ -72,12 +72,12 @@ fn place(args: &MultiValue, at: usize, function: &str, len: usize) -> Answer<usi
 }
 
 /// `string.find` and `string.match`.
-fn search(lua: &Lua, meter: &Meter, args: &MultiValue, finds: bool) -> Answer {
-    let name = if finds { "find" } else { "match" };
+fn search(lua: &Lua, meter: &Meter, args: &MultiValue, is_find: bool) -> NativeResult {
+    let name = if is_find { "find" } else { "match" };
     let (subject, pattern) = (string(lua, args, 0, name)?, string(lua, args, 1, name)?);
     let (subject, pattern) = (&*subject.as_bytes(), &*pattern.as_bytes());
-    let from = place(args, 2, name, subject.len())?;
-    if finds && (is_true(args.get(3)) || !is_special(pattern)) {
+    let from = start_offset(args, 2, name, subject.len())?;
+    if is_find && (is_true(args.get(3)) || !is_special(pattern)) {
         let found = memchr::memmem::find(&subject[from..], pattern);
         meter.charge_bytes(found.unwrap_or(subject.len() - from) + pattern.len());
         return Ok(found.map_or_else(
@@ -89,10 +89,10 @@ fn search(lua: &Lua, meter: &Meter, args: &MultiValue, finds: bool) -> Answer {
     let mut matcher = Matcher::new(meter, subject, pattern);
     let Some(whole) = matcher.find(from, is_anchored)? else { return Ok(one(Value::Nil)) };
     let mut results = MultiValue::new();
-    if finds {
+    if is_find {
         results.push_back(number(whole.0 + 1));
         results.push_back(number(whole.1));
-        if matcher.level() == 0 {
+        if matcher.capture_count() == 0 {
             return Ok(results);
         }
     }
@@ -116,8 +116,8 @@ fn anchored(pattern: &[u8]) -> (&[u8], bool) {
     }
 }
 
-fn number(place: usize) -> Value {
-    Value::Number(place as f64)
+fn number(position: usize) -> Value {
+    Value::Number(position as f64)
 }
 
 fn captures(
@@ -126,11 +126,11 @@ fn captures(
     subject: &[u8],
     whole: (usize, usize),
     results: &mut MultiValue,
-) -> Answer<()> {
+) -> NativeResult<()> {
     for at in 0..matcher.len() {
         results.push_back(match matcher.capture(at, whole)? {
             Capture::Text(start, end) => Value::String(lua.create_string(&subject[start..end])?),
-            Capture::Position(place) => number(place),
+            Capture::Position(position) => number(position),
         });
     }
     Ok(())
@@ -138,7 +138,7 @@ fn captures(
 
 /// Takes a function's name followed by its arguments, and returns the first two arguments as
 /// strings.
-fn both(lua: &Lua, _: &Meter, args: &MultiValue) -> Answer {
+fn subject_and_pattern(lua: &Lua, _: &Meter, args: &MultiValue) -> NativeResult {
     let name = text(args, 0, "?")?;
     let name = String::from_utf8_lossy(&name);
     let given: MultiValue = args.iter().skip(1).take(2).cloned().collect();
@@ -149,10 +149,10 @@ fn both(lua: &Lua, _: &Meter, args: &MultiValue) -> Answer {
 
 /// Takes a subject, a pattern, a start position and whether `^` anchors. Returns the start, end and
 /// captures of the first match, or no values.
-fn scan(lua: &Lua, meter: &Meter, args: &MultiValue) -> Answer {
+fn scan(lua: &Lua, meter: &Meter, args: &MultiValue) -> NativeResult {
     let (subject, pattern) = (string(lua, args, 0, "scan")?, string(lua, args, 1, "scan")?);
     let (subject, pattern) = (&*subject.as_bytes(), &*pattern.as_bytes());
-    let from = place(args, 2, "scan", subject.len())?;
+    let from = start_offset(args, 2, "scan", subject.len())?;
     let may_anchor = matches!(args.get(3), Some(Value::Boolean(true)));
     let (pattern, is_anchored) = if may_anchor { anchored(pattern) } else { (pattern, false) };
     let mut matcher = Matcher::new(meter, subject, pattern);
@@ -163,16 +163,16 @@ fn scan(lua: &Lua, meter: &Meter, args: &MultiValue) -> Answer {
 }
 
 /// `string.gsub` with a string replacement.
-fn replace(lua: &Lua, meter: &Meter, args: &MultiValue) -> Answer {
+fn replace(lua: &Lua, meter: &Meter, args: &MultiValue) -> NativeResult {
     let (subject, pattern) = (string(lua, args, 0, "gsub")?, string(lua, args, 1, "gsub")?);
     let (subject, pattern) = (&*subject.as_bytes(), &*pattern.as_bytes());
     let replacement = text(args, 2, "gsub")?;
-    let most =
+    let max_count =
         if args.get(3).is_none_or(Value::is_nil) { i64::MAX } else { integer(args, 3, "gsub")? };
     let (pattern, is_anchored) = anchored(pattern);
     let mut matcher = Matcher::new(meter, subject, pattern);
     let (mut out, mut at, mut count) = (Buffer::new(meter), 0, 0_i64);
-    while count < most {
+    while count < max_count {
         let Some(whole) = matcher.find(at, is_anchored)? else { break };
         count += 1;
         out.append(&subject[at..whole.0])?;
@@ -201,7 +201,7 @@ fn expand(
     whole: (usize, usize),
     replacement: &[u8],
     out: &mut Buffer,
-) -> Answer<()> {
+) -> NativeResult<()> {
     let mut bytes = replacement.iter().copied();
     while let Some(byte) = bytes.next() {
         if byte != b'%' {
@@ -218,7 +218,7 @@ fn expand(
         };
         match found {
             Capture::Text(start, end) => out.append(&subject[start..end])?,
-            Capture::Position(place) => out.append(place.to_string().as_bytes())?,
+            Capture::Position(position) => out.append(position.to_string().as_bytes())?,
         }
     }
     Ok(())

@@ -51,10 +51,10 @@ pub(crate) unsafe fn push_string(state: *mut lua_State, text: &[u8]) {
 /// # Safety
 /// Same as for [`push_error`].
 pub(crate) unsafe fn push_reply(state: *mut lua_State, rest: &mut &[u8]) -> bool {
-    let is_fine = rest.first() != Some(&b'-');
+    let is_ok = rest.first() != Some(&b'-');
     // SAFETY: `push` has the same requirements as this function.
     unsafe { push(state, rest) };
-    is_fine
+    is_ok
 }
 
 /// # Safety
@@ -69,18 +69,18 @@ unsafe fn push(state: *mut lua_State, rest: &mut &[u8]) {
             b'$' | b'*' if line == b"-1" => ffi::lua_pushboolean(state, 0),
             b'$' => push_string(state, bulk(line, rest)),
             b':' => ffi::lua_pushnumber(state, integer(line) as f64),
-            b'*' | b'>' => array(state, integer(line) as c_int, rest),
-            b'+' => single(state, c"ok", || push_string(state, line)),
+            b'*' | b'>' => push_array(state, integer(line) as c_int, rest),
+            b'+' => push_wrapped(state, c"ok", || push_string(state, line)),
             b'-' => push_error(state, line),
             b'#' => ffi::lua_pushboolean(state, c_int::from(line == b"t")),
-            b',' => single(state, c"double", || ffi::lua_pushnumber(state, double(line))),
-            b'(' => single(state, c"big_number", || push_string(state, line)),
-            b'=' => single(state, c"verbatim_string", || verbatim(state, bulk(line, rest))),
-            b'%' => single(state, c"map", || map(state, integer(line) as c_int, rest)),
-            b'~' => single(state, c"set", || set(state, integer(line) as c_int, rest)),
+            b',' => push_wrapped(state, c"double", || ffi::lua_pushnumber(state, double(line))),
+            b'(' => push_wrapped(state, c"big_number", || push_string(state, line)),
+            b'=' => push_wrapped(state, c"verbatim_string", || push_verbatim(state, bulk(line, rest))),
+            b'%' => push_wrapped(state, c"map", || push_map(state, integer(line) as c_int, rest)),
+            b'~' => push_wrapped(state, c"set", || push_set(state, integer(line) as c_int, rest)),
             b'|' => {
                 // Scripts do not see attributes: discard this one and push the reply it annotates.
-                map(state, integer(line) as c_int, rest);
+                push_map(state, integer(line) as c_int, rest);
                 ffi::lua_pop(state, 1);
                 push(state, rest);
             }
@@ -94,7 +94,7 @@ unsafe fn push(state: *mut lua_State, rest: &mut &[u8]) {
 ///
 /// # Safety
 /// As for [`push_error`].
-unsafe fn single(state: *mut lua_State, name: &CStr, push: impl FnOnce()) {
+unsafe fn push_wrapped(state: *mut lua_State, name: &CStr, push: impl FnOnce()) {
     // SAFETY: the caller guarantees a valid state and has reserved the stack space.
     unsafe {
         ffi::lua_createtable(state, 0, 1);
@@ -105,20 +105,20 @@ unsafe fn single(state: *mut lua_State, name: &CStr, push: impl FnOnce()) {
 
 /// # Safety
 /// As for [`push_error`].
-unsafe fn array(state: *mut lua_State, len: c_int, rest: &mut &[u8]) {
+unsafe fn push_array(state: *mut lua_State, len: c_int, rest: &mut &[u8]) {
     // SAFETY: the caller guarantees a valid state and has reserved space for the table.
     unsafe {
         ffi::lua_createtable(state, len, 0);
-        for place in 1..=len {
+        for index in 1..=len {
             push(state, rest);
-            ffi::lua_rawseti(state, -2, place.into());
+            ffi::lua_rawseti(state, -2, index.into());
         }
     }
 }
 
 /// # Safety
 /// As for [`push_error`].
-unsafe fn map(state: *mut lua_State, pairs: c_int, rest: &mut &[u8]) {
+unsafe fn push_map(state: *mut lua_State, pairs: c_int, rest: &mut &[u8]) {
     // SAFETY: the caller guarantees a valid state, and `luaL_checkstack` reserves the stack space.
     unsafe {
         ffi::luaL_checkstack(state, 4, std::ptr::null());
@@ -133,7 +133,7 @@ unsafe fn map(state: *mut lua_State, pairs: c_int, rest: &mut &[u8]) {
 
 /// # Safety
 /// As for [`push_error`].
-unsafe fn set(state: *mut lua_State, len: c_int, rest: &mut &[u8]) {
+unsafe fn push_set(state: *mut lua_State, len: c_int, rest: &mut &[u8]) {
     // SAFETY: the caller guarantees a valid state, and `luaL_checkstack` reserves the stack space.
     unsafe {
         ffi::luaL_checkstack(state, 4, std::ptr::null());
@@ -148,7 +148,7 @@ unsafe fn set(state: *mut lua_State, len: c_int, rest: &mut &[u8]) {
 
 /// # Safety
 /// As for [`push_error`].
-unsafe fn verbatim(state: *mut lua_State, bytes: &[u8]) {
+unsafe fn push_verbatim(state: *mut lua_State, bytes: &[u8]) {
     // SAFETY: the caller guarantees a valid state, and `luaL_checkstack` reserves the stack space.
     unsafe {
         ffi::luaL_checkstack(state, 4, std::ptr::null());
@@ -164,14 +164,14 @@ unsafe fn verbatim(state: *mut lua_State, bytes: &[u8]) {
 /// reads as null.
 fn next_line<'a>(rest: &mut &'a [u8]) -> (u8, &'a [u8]) {
     let Some(end) = rest.iter().position(|byte| *byte == b'\r') else { return (b'_', b"") };
-    let (line, behind) = rest.split_at(end);
-    *rest = &behind[2..];
+    let (line, tail) = rest.split_at(end);
+    *rest = &tail[2..];
     (line[0], &line[1..])
 }
 
 fn bulk<'a>(line: &[u8], rest: &mut &'a [u8]) -> &'a [u8] {
-    let (bytes, behind) = rest.split_at(integer(line) as usize);
-    *rest = &behind[2..];
+    let (bytes, tail) = rest.split_at(integer(line) as usize);
+    *rest = &tail[2..];
     bytes
 }
 

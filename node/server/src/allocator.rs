@@ -19,10 +19,10 @@ use tikv_jemallocator::Jemalloc;
 /// Options that jemalloc reads from this symbol at startup. They enlarge the thread cache, because
 /// eviction at `maxmemory` frees as many entries at once as a batch of commands allocates.
 #[unsafe(export_name = "_rjem_malloc_conf")]
-static SETTINGS: &[u8; 52] = b"lg_tcache_nslots_mul:4,tcache_nslots_small_max:4000\0";
+static MALLOC_CONF: &[u8; 52] = b"lg_tcache_nslots_mul:4,tcache_nslots_small_max:4000\0";
 
 /// The alignment, in bytes, that is obtained by rounding the size up.
-const ALIGN_OF_SIZE: usize = 16;
+const ALIGN_BY_ROUNDING: usize = 16;
 
 /// Keeps glibc's `malloc`, which only glibc itself uses here, to one arena. Otherwise it reserves 64 MiB
 /// of address space for each thread, which exhausts a small `ulimit -v` before any key is stored.
@@ -40,19 +40,19 @@ pub struct Allocator;
 /// Replaces a request for 16-byte alignment with a size that implies it. The result depends only on
 /// `layout`, so a block is freed with the layout it was allocated with.
 #[inline]
-fn visible(layout: Layout) -> Layout {
-    if layout.align() != ALIGN_OF_SIZE {
+fn adjusted_layout(layout: Layout) -> Layout {
+    if layout.align() != ALIGN_BY_ROUNDING {
         return layout;
     }
-    let size = visible_size(layout, layout.size());
+    let size = adjusted_size(layout, layout.size());
     // Rounding fails only for sizes that are too large to allocate anyway.
     Layout::from_size_align(size, align_of::<u64>()).unwrap_or(layout)
 }
 
 /// Returns the size to request for a block of `size` bytes with the alignment of `layout`.
 #[inline]
-fn visible_size(layout: Layout, size: usize) -> usize {
-    if layout.align() == ALIGN_OF_SIZE { size.next_multiple_of(ALIGN_OF_SIZE) } else { size }
+fn adjusted_size(layout: Layout, size: usize) -> usize {
+    if layout.align() == ALIGN_BY_ROUNDING { size.next_multiple_of(ALIGN_BY_ROUNDING) } else { size }
 }
 
 // SAFETY: every call is forwarded to jemalloc, either unchanged or with a rounded-up size that
@@ -61,22 +61,22 @@ fn visible_size(layout: Layout, size: usize) -> usize {
 unsafe impl GlobalAlloc for Allocator {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         // SAFETY: the caller's guarantees also hold for the adjusted layout.
-        unsafe { Jemalloc.alloc(visible(layout)) }
+        unsafe { Jemalloc.alloc(adjusted_layout(layout)) }
     }
 
     unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
         // SAFETY: as in `alloc`.
-        unsafe { Jemalloc.alloc_zeroed(visible(layout)) }
+        unsafe { Jemalloc.alloc_zeroed(adjusted_layout(layout)) }
     }
 
     unsafe fn dealloc(&self, block: *mut u8, layout: Layout) {
         // SAFETY: the block was allocated with `adjusted_layout(layout)`.
-        unsafe { Jemalloc.dealloc(block, visible(layout)) }
+        unsafe { Jemalloc.dealloc(block, adjusted_layout(layout)) }
     }
 
     unsafe fn realloc(&self, block: *mut u8, layout: Layout, size: usize) -> *mut u8 {
         // SAFETY: the block was allocated with `adjusted_layout(layout)`.
-        unsafe { Jemalloc.realloc(block, visible(layout), visible_size(layout, size)) }
+        unsafe { Jemalloc.realloc(block, adjusted_layout(layout), adjusted_size(layout, size)) }
     }
 }
 
@@ -91,7 +91,7 @@ mod tests {
     }
 
     #[test]
-    fn every_block_is_aligned_as_asked_and_keeps_its_bytes() {
+    fn blocks_are_aligned_and_survive_realloc() {
         for (align, size) in
             [1, 8, 16, 32, 4096].into_iter().flat_map(|a| (1..5000).map(move |s| (a, s)))
         {

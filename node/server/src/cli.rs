@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use quoris_config::{Config, ConfigError, flags, flags_of_environment, reference};
+use quoris_config::{Config, ConfigError, flags, flags_from_env, reference};
 pub use quoris_engine::REDIS_VERSION;
 
 use crate::replay::Replay;
@@ -28,16 +28,16 @@ pub fn parse(
     arguments: &[String],
     variables: &[(String, String)],
 ) -> Result<Invocation, ConfigError> {
-    let asks_for = |names: &[&str]| arguments.iter().any(|argument| names.contains(&&**argument));
-    if asks_for(&["--help", "-h"]) {
+    let has_flag = |names: &[&str]| arguments.iter().any(|argument| names.contains(&&**argument));
+    if has_flag(&["--help", "-h"]) {
         return Ok(Invocation::Print(reference::help()));
     }
-    if asks_for(&["--version", "-v"]) {
+    if has_flag(&["--version", "-v"]) {
         return Ok(Invocation::Print(version()));
     }
-    if let Some((first, words)) = arguments.split_first()
+    if let Some((first, replay_args)) = arguments.split_first()
         && first == "--replay"
-        && let Some(replay) = Replay::parse(words)
+        && let Some(replay) = Replay::parse(replay_args)
     {
         return Ok(Invocation::Replay(replay));
     }
@@ -46,7 +46,7 @@ pub fn parse(
         _ => (None, arguments),
     };
     let flags =
-        [flags_of_environment(variables)?, flags(rest.iter().map(String::as_str))?].concat();
+        [flags_from_env(variables)?, flags(rest.iter().map(String::as_str))?].concat();
     Config::load(file, &flags).map(|config| Invocation::Run(Box::new(config)))
 }
 
@@ -59,7 +59,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_environment_counts_where_flags_are_silent() {
+    fn flags_override_environment_variables() {
         let variables = [
             ("QUORIS_CONF_PORT", "1"),
             ("QUORIS_CONF_REQUIREPASS", "it's two words"),
@@ -81,7 +81,7 @@ mod tests {
     }
 
     #[test]
-    fn the_command_line_is_a_file_and_flags() {
+    fn parses_config_file_and_flags() {
         let found = |arguments: &[&str]| {
             let arguments: Vec<String> = arguments.iter().map(|word| (*word).into()).collect();
             match parse(&arguments, &[]) {

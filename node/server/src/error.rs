@@ -7,7 +7,7 @@ use std::path::PathBuf;
 
 use quoris_cluster::FormationError;
 use quoris_consensus::GroupError;
-use quoris_gateway::{BadUsers, CannotListen, TlsError};
+use quoris_gateway::{AclConfigError, ListenError, TlsError};
 use quoris_storage::{IdentityError, MetaError};
 
 /// The reason a node failed to start.
@@ -24,10 +24,10 @@ pub enum StartError {
     Bind(String),
     /// A client listener could not be bound.
     #[error(transparent)]
-    Listen(#[from] CannotListen),
+    Listen(#[from] ListenError),
     /// The configured ACL users are invalid.
     #[error(transparent)]
-    Users(#[from] BadUsers),
+    Users(#[from] AclConfigError),
     /// The TLS configuration for clients is invalid.
     #[error(transparent)]
     Tls(#[from] TlsError),
@@ -49,7 +49,7 @@ pub enum StartError {
     /// The RDB or AOF file in a new node's data directory could not be imported.
     #[error("{path}: import failed: {problem}; regenerate the file without the offending data, or \
      move it away to start empty", path = path.display())]
-    Dump {
+    Import {
         path: PathBuf,
         problem: String,
     },

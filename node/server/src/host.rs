@@ -19,7 +19,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use anyhow::Context as _;
-use quoris_admin::{Board, telemetry};
+use quoris_admin::{NodeRegistry, telemetry};
 use quoris_config::Config;
 use quoris_consensus::{Offload, Tcp, sync_on_threads};
 use quoris_gateway::Ports;
@@ -27,10 +27,10 @@ use quoris_gateway::process::Process;
 use quoris_gateway::settings::addresses_of;
 use quoris_shard::ENGINE_VERSION;
 use quoris_storage::{Compaction, DataDir, Disk, RealDisk, open_meta};
-use quoris_world::journal::Keeper;
-use quoris_world::{Clock, Entropy as _, Exit, World};
+use quoris_world::event_log::EventLogWriter;
+use quoris_world::{Clock, Entropy as _, Exit, Env};
 
-use self::nodes::Nodes;
+use self::nodes::Supervisor;
 use crate::descriptors::DescriptorBudget;
 use crate::logging::Logging;
 use crate::process::{Arena, SystemProcess};
@@ -44,49 +44,49 @@ use crate::{Node, StartError, SystemClock, SystemEntropy, permissions};
 pub fn run(mut config: Config, logging: &Logging) -> anyhow::Result<Exit> {
     let descriptors = DescriptorBudget::reserve(&config)?;
     descriptors.limit_maxclients(&mut config);
-    let configs = config.of_nodes()?;
-    let board =
-        Board::new(configs.iter().map(|config| Ports::of(config).main()).filter(|port| *port > 0));
+    let configs = config.into_node_configs()?;
+    let registry =
+        NodeRegistry::new(configs.iter().map(|config| Ports::of(config).main()).filter(|port| *port > 0));
     if configs[0].admin_port() > 0 {
-        open_admin(&configs[0], &board, descriptors.admin)?;
+        start_admin_server(&configs[0], &registry, descriptors.admin)?;
     }
-    let telling = tell_collector(&configs[0], logging, &board)?;
+    let exporter = start_otlp_exporter(&configs[0], logging, &registry)?;
     let outcome = if let [config] = &configs[..] {
-        let process = SystemProcess::of_node(logging.clone(), Arena::create(), 1, descriptors);
-        run_node(config, (process, &board), terminated, || {})
+        let process = SystemProcess::for_node(logging.clone(), Arena::create(), 1, descriptors);
+        run_node(config, (process, &registry), shutdown_signal, || {})
     } else {
-        Nodes::run(configs, logging, &board, descriptors)
+        Supervisor::run(configs, logging, &registry, descriptors)
     };
     // Flush the last log records, which give the reason for the exit.
-    telling.into_iter().for_each(telemetry::Telling::finish);
+    exporter.into_iter().for_each(telemetry::ExporterHandle::finish);
     outcome
 }
 
 /// Starts the OTLP exporter if `otlp-endpoint` is set.
-fn tell_collector(
+fn start_otlp_exporter(
     config: &Config,
     logging: &Logging,
-    board: &Board,
-) -> anyhow::Result<Option<telemetry::Telling>> {
-    let (Some(endpoint), Some(feed)) = (config.otlp_endpoint(), logging.feed()) else {
+    registry: &NodeRegistry,
+) -> anyhow::Result<Option<telemetry::ExporterHandle>> {
+    let (Some(endpoint), Some(feed)) = (config.otlp_endpoint(), logging.export_queue()) else {
         return Ok(None);
     };
-    let origin = telemetry::Origin {
+    let origin = telemetry::ExporterContext {
         version: env!("CARGO_PKG_VERSION"),
         instance: format!("{}:{}", telemetry::host_name(), config.main_port()),
         unix_us: || SystemClock.unix_us(),
-        secret: || SystemEntropy.next_id(),
+        random_bytes: || SystemEntropy.next_id(),
     };
-    let telling = telemetry::tell(endpoint, origin, feed.clone(), board.clone());
-    Ok(Some(telling.context("failed to start the OTLP exporter thread")?))
+    let exporter = telemetry::start_exporter(endpoint, origin, feed.clone(), registry.clone());
+    Ok(Some(exporter.context("failed to start the OTLP exporter thread")?))
 }
 
 /// Starts the admin HTTP server (dashboard, metrics and health checks).
-fn open_admin(config: &Config, board: &Board, descriptors: usize) -> anyhow::Result<()> {
+fn start_admin_server(config: &Config, registry: &NodeRegistry, descriptors: usize) -> anyhow::Result<()> {
     let port = config.admin_port();
     let addresses = addresses_of(config).map_err(StartError::Bind)?;
     let bound =
-        quoris_admin::serve(&addresses, port, board, descriptors, || SystemEntropy.next_id());
+        quoris_admin::serve(&addresses, port, registry, descriptors, || SystemEntropy.next_id());
     let addresses = bound.with_context(|| format!("listen on admin-port {port}"))?;
     tracing::info!(?addresses, "admin server is listening");
     Ok(())
@@ -98,15 +98,15 @@ fn open_admin(config: &Config, board: &Board, descriptors: usize) -> anyhow::Res
 /// completes.
 fn run_node<S: Future<Output = ()> + 'static>(
     config: &Config,
-    (process, board): (SystemProcess, &Board),
+    (process, registry): (SystemProcess, &NodeRegistry),
     stop: impl Fn() -> S,
-    when_ready: impl Fn(),
+    on_ready: impl Fn(),
 ) -> anyhow::Result<Exit> {
-    let world = open_world(config)?;
+    let env = open_env(config)?;
     permissions::restrict_existing(config);
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
-        .on_thread_start(process.adopt_thread())
+        .on_thread_start(process.thread_start_hook())
         .build_local(tokio::runtime::LocalOptions::default())
         .context("start the runtime")?;
     let bus_limit = process.descriptors.unauthenticated_on_bus();
@@ -114,19 +114,19 @@ fn run_node<S: Future<Output = ()> + 'static>(
     let mut config = config.clone();
     runtime.block_on(async {
         loop {
-            let node = match Node::start_with_bus_limit(config.clone(), &world, bus_limit).await {
+            let node = match Node::start_with_bus_limit(config.clone(), &env, bus_limit).await {
                 Ok(node) => node,
                 Err(StartError::Stopped) => return Ok(Exit::Shutdown),
                 Err(error) => return Err(error.into()),
             };
             let gateway = Rc::clone(node.gateway());
-            gateway.observe.set_process(Rc::clone(&process));
+            gateway.instruments.set_process(Rc::clone(&process));
             gateway.trace_if_wanted();
             tracing::info!(id = gateway.identity.node, addresses = ?node.addresses(), "ready");
             let port = gateway.ports.get().main();
-            let seat = board.join(port, gateway.identity.node.clone());
-            let answering = tokio::task::spawn_local(seat.answer_for(Rc::clone(&gateway)));
-            when_ready();
+            let registration = registry.register(port, gateway.identity.node.clone());
+            let admin_task = tokio::task::spawn_local(registration.serve_queries(Rc::clone(&gateway)));
+            on_ready();
             let (stop, to_stop) = (stop(), Rc::clone(&gateway));
             let stopping = tokio::task::spawn_local(async move {
                 stop.await;
@@ -134,7 +134,7 @@ fn run_node<S: Future<Output = ()> + 'static>(
             });
             let exit = node.run().await;
             stopping.abort();
-            answering.abort();
+            admin_task.abort();
             if exit != Exit::Restart {
                 return Ok(exit);
             }
@@ -144,21 +144,21 @@ fn run_node<S: Future<Output = ()> + 'static>(
     })
 }
 
-fn open_world(config: &Config) -> Result<World<Tcp>, StartError> {
+fn open_env(config: &Config) -> Result<Env<Tcp>, StartError> {
     let disk: Arc<dyn Disk> = Arc::new(RealDisk);
     let data = DataDir::open(&disk, config.dir(), SystemEntropy.next_id())?;
     data.rename_if_emptied(&*disk, SystemEntropy.next_id())?;
     let meta = open_meta(&disk, &data, Compaction::Thread)?;
     let clock: Rc<dyn Clock> = Rc::new(SystemClock);
-    let journal = Keeper::new(data.path().join("journal"), Rc::clone(&clock));
-    Ok(World {
+    let journal = EventLogWriter::new(data.path().join("journal"), Rc::clone(&clock));
+    Ok(Env {
         transport: Tcp,
         disk,
         meta: Arc::new(meta),
         data: Rc::new(data),
         clock,
         entropy: Rc::new(SystemEntropy),
-        journal: Rc::new(journal),
+        event_log: Rc::new(journal),
         syncers: Arc::new(sync_on_threads),
         offload: Offload::Threads,
         engine_version: ENGINE_VERSION,
@@ -166,7 +166,7 @@ fn open_world(config: &Config) -> Result<World<Tcp>, StartError> {
 }
 
 /// Completes on SIGTERM or SIGINT.
-async fn terminated() {
+async fn shutdown_signal() {
     use tokio::signal::unix::{SignalKind, signal};
     let both = || -> io::Result<_> {
         Ok((signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?))

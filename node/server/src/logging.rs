@@ -13,7 +13,7 @@ use std::fs::OpenOptions;
 use std::io;
 use std::path::PathBuf;
 
-use quoris_admin::telemetry::Feed;
+use quoris_admin::telemetry::ExportQueue;
 use quoris_config::{Config, LogFormat, LogLevel};
 use tracing::Subscriber;
 use tracing::level_filters::LevelFilter;
@@ -22,14 +22,14 @@ use tracing_subscriber::filter::Targets;
 use tracing_subscriber::layer::SubscriberExt as _;
 use tracing_subscriber::{Layer as _, Registry, fmt, reload};
 
-use self::forward::Forward;
+use self::forward::ForwardLayer;
 
 /// The `tracing` target prefix of the Quoris crates.
-const OURS: &str = "quoris";
+const QUORIS_TARGET: &str = "quoris";
 
 /// The openraft targets that log every failed attempt to reach a peer, up to 100 times per second.
 /// Quoris logs the loss of a peer once, as an event.
-const REPETITIVE: [&str; 3] =
+const NOISY_TARGETS: [&str; 3] =
     ["openraft::core::heartbeat", "openraft::engine::handler", "openraft::replication"];
 
 /// The reason logging could not be initialized.
@@ -43,14 +43,14 @@ pub enum LoggingError {
     },
     /// A global subscriber is already installed.
     #[error("logging is already initialized")]
-    Twice,
+    AlreadyInitialized,
 }
 
 /// A handle for changing the log level at runtime and for reaching the OTLP export queue.
 #[derive(Clone, Debug)]
 pub struct Logging {
     filter: reload::Handle<Targets, Registry>,
-    feed: Option<Feed>,
+    export_queue: Option<ExportQueue>,
 }
 
 impl Logging {
@@ -61,9 +61,9 @@ impl Logging {
     /// Returns a [`LoggingError`] if the log file cannot be opened or a subscriber is already
     /// installed.
     pub fn start(config: &Config) -> Result<(Logging, WorkerGuard), LoggingError> {
-        let (subscriber, logging, written) = build(config)?;
-        tracing::subscriber::set_global_default(subscriber).map_err(|_| LoggingError::Twice)?;
-        Ok((logging, written))
+        let (subscriber, logging, guard) = build(config)?;
+        tracing::subscriber::set_global_default(subscriber).map_err(|_| LoggingError::AlreadyInitialized)?;
+        Ok((logging, guard))
     }
 
     /// Applies a new `loglevel`.
@@ -73,28 +73,28 @@ impl Logging {
     }
 
     /// Returns the OTLP export queue, or `None` if `otlp-endpoint` is not set.
-    pub fn feed(&self) -> Option<&Feed> {
-        self.feed.as_ref()
+    pub fn export_queue(&self) -> Option<&ExportQueue> {
+        self.export_queue.as_ref()
     }
 }
 
 type Built<S> = (S, Logging, WorkerGuard);
 
 fn build(config: &Config) -> Result<Built<impl Subscriber + Send + Sync>, LoggingError> {
-    let (writer, written) = writer(config)?;
+    let (writer, guard) = writer(config)?;
     let (filter, handle) = reload::Layer::new(targets(config.loglevel()));
     let lines = fmt::layer().with_writer(writer).with_ansi(false);
     let lines = match config.log_format() {
         LogFormat::Text => lines.boxed(),
         LogFormat::Json => lines.json().flatten_event(true).boxed(),
     };
-    let feed = config.otlp_endpoint().map(|_| Feed::default());
+    let feed = config.otlp_endpoint().map(|_| ExportQueue::default());
     let lines = match &feed {
-        Some(feed) => lines.and_then(Forward::new(feed.clone())).boxed(),
+        Some(feed) => lines.and_then(ForwardLayer::new(feed.clone())).boxed(),
         None => lines,
     };
     let subscriber = tracing_subscriber::registry().with(lines.with_filter(filter));
-    Ok((subscriber, Logging { filter: handle, feed }, written))
+    Ok((subscriber, Logging { filter: handle, export_queue: feed }, guard))
 }
 
 /// Builds the filter for `level`. Dependencies are logged one level less verbosely than the Quoris
@@ -107,10 +107,10 @@ fn targets(level: LogLevel) -> Targets {
         LogLevel::Warning => (LevelFilter::WARN, LevelFilter::ERROR),
         LogLevel::Nothing => return Targets::new(),
     };
-    let repetitive = if level == LogLevel::Debug { theirs } else { LevelFilter::ERROR };
+    let noisy = if level == LogLevel::Debug { theirs } else { LevelFilter::ERROR };
     Targets::new()
-        .with_target(OURS, ours)
-        .with_targets(REPETITIVE.map(|target| (target, repetitive)))
+        .with_target(QUORIS_TARGET, ours)
+        .with_targets(NOISY_TARGETS.map(|target| (target, noisy)))
         .with_default(theirs)
 }
 
@@ -142,15 +142,15 @@ mod tests {
         let path = directory.path().join("log");
         let file = ["--log-format", "json", "--logfile", path.to_str().expect("UTF-8")];
         let config = Config::from_flags(&[&file[..], flags].concat()).expect("valid flags");
-        let (subscriber, logging, written) = build(&config).expect("the file can be opened");
+        let (subscriber, logging, guard) = build(&config).expect("the file can be opened");
         with_default(subscriber, || write(&logging));
-        drop(written);
+        drop(guard);
         let text = fs::read_to_string(&path).expect("a log");
         text.lines().map(|line| serde_json::from_str(line).expect("JSON")).collect()
     }
 
     #[test]
-    fn lines_go_to_the_file_at_the_level_asked_for() {
+    fn log_file_respects_level() {
         let lines = lines(&["--loglevel", "notice"], |logging| {
             info!(target: "quoris_server", slot = 7, "kept");
             debug!(target: "quoris_server", "too much");
@@ -171,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn lines_are_kept_for_a_collector() {
+    fn records_are_queued_for_otlp_export() {
         let config = Config::from_flags(&["--otlp-endpoint", "http://localhost"]).expect("valid");
         let (subscriber, logging, _written) = build(&config).expect("it logs");
         with_default(subscriber, || {
@@ -179,7 +179,7 @@ mod tests {
             info!(target: "quoris_server", slot = 7, name = "a b", "moved");
             debug!(target: "quoris_server", "too much");
         });
-        let lines = logging.feed().expect("there is a collector").take().lines;
+        let lines = logging.export_queue().expect("there is a collector").take().lines;
         let line = &lines[0];
         let fields = [("port", "7001"), ("slot", "7"), ("name", "a b")];
         assert_eq!((line.text.as_str(), line.level), ("moved", "INFO"));
@@ -188,7 +188,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_that_cannot_be_opened_is_named() {
+    fn open_error_names_the_log_file() {
         let config = Config::from_flags(&["--logfile", "/nonexistent/log"]).expect("valid flags");
         let error = build(&config).err().expect("no such directory").to_string();
         assert!(error.starts_with("logfile: cannot open '/nonexistent/log': "), "{error}");

@@ -47,12 +47,12 @@ fn start() -> anyhow::Result<Exit> {
             return Ok(Exit::Shutdown);
         }
         Invocation::Replay(replay) => {
-            let replayed = serde_json::to_string(&replay.run(&(Arc::new(RealDisk) as _))?)?;
-            writeln!(std::io::stdout(), "{replayed}").context("failed to write to stdout")?;
+            let report = serde_json::to_string(&replay.run(&(Arc::new(RealDisk) as _))?)?;
+            writeln!(std::io::stdout(), "{report}").context("failed to write to stdout")?;
             return Ok(Exit::Shutdown);
         }
     };
-    let (logging, _written) = Logging::start(&config)?;
+    let (logging, _log_guard) = Logging::start(&config)?;
     for notice in config.notices() {
         tracing::warn!("{notice}");
     }

@@ -11,27 +11,27 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use quoris_cluster::{
-    Addresses, Cluster, ClusterAdmin, ClusterOptions, Formation, Identity, OpenBus,
+    Addresses, Cluster, ClusterAdmin, ClusterOptions, Formation, Identity, BusListeners,
 };
 use quoris_config::Config;
 use quoris_consensus as consensus;
 use quoris_consensus::{
-    Admission, Bus, BusTls, GroupError, GroupHandle, GroupOptions, LogKind, Offload, Peers, Pulse,
-    Registry, Scope, Secret, Transport,
+    Admission, Bus, BusTls, GroupError, GroupHandle, GroupOptions, LogKind, Offload, Peers, StallWatchdog,
+    Registry, RngScope, Secret, Transport,
 };
 use quoris_engine::Seeds;
 use quoris_gateway::settings::{
     addresses_of, archive_of, bus_port_of, cluster_options_of, durability_of, encryption_of,
     log_sizes_of, timing_of,
 };
-use quoris_gateway::{Doors, Gateway, Parts, Ports, Tls};
+use quoris_gateway::{Listeners, Gateway, GatewayParts, Ports, Tls};
 use quoris_shard::{
-    Loading, NotTakenIn, PendingSettings, Reclaim, RedisFiles, Shard, ShardArrivals, ShardMachine,
-    bytes_on_disk, empty_engine, take_in,
+    Loading, ImportError, PendingSettings, Reclaim, RedisFiles, Shard, ShardMigrationHandler, ShardMachine,
+    bytes_on_disk, empty_engine, import_rdb,
 };
 use quoris_storage::{Disk, LogOptions, LostWrites, read_file};
-use quoris_world::journal::Event;
-use quoris_world::{Exit, Stop, World};
+use quoris_world::event_log::Event;
+use quoris_world::{Exit, Stop, Env};
 use tokio::task::JoinSet;
 
 use crate::error::StartError;
@@ -41,7 +41,7 @@ pub struct Node {
     gateway: Rc<Gateway>,
     addresses: Vec<SocketAddr>,
     tasks: JoinSet<()>,
-    bus: OpenBus,
+    bus: BusListeners,
 }
 
 impl Node {
@@ -51,36 +51,36 @@ impl Node {
     /// # Errors
     /// Returns a [`StartError`] if the configuration is invalid, a port cannot be bound, or the
     /// stored data cannot be loaded.
-    pub async fn start<T: Transport>(config: Config, world: &World<T>) -> Result<Node, StartError> {
-        Self::start_with_bus_limit(config, world, consensus::UNAUTHENTICATED_MAX).await
+    pub async fn start<T: Transport>(config: Config, env: &Env<T>) -> Result<Node, StartError> {
+        Self::start_with_bus_limit(config, env, consensus::UNAUTHENTICATED_MAX).await
     }
 
     /// Like [`Node::start`], with at most `bus_limit` unauthenticated connections on the bus.
     pub(crate) async fn start_with_bus_limit<T: Transport>(
         config: Config,
-        world: &World<T>,
+        env: &Env<T>,
         bus_limit: usize,
     ) -> Result<Node, StartError> {
         let binds = addresses_of(&config).map_err(StartError::Bind)?;
-        let tls = Tls::start(&config, world)?;
-        let doors = Doors::new(&world.transport);
-        let (mut opened, ports) = doors.open(&binds, Ports::of(&config)).await?;
-        let addresses: Vec<_> = opened.iter().map(|door| door.address).collect();
+        let tls = Tls::start(&config, env)?;
+        let listeners = Listeners::new(&env.transport);
+        let (mut opened, ports) = listeners.open(&binds, Ports::of(&config)).await?;
+        let addresses: Vec<_> = opened.iter().map(|listener| listener.address).collect();
 
         let options = cluster_options_of(&config, ports);
-        let (cluster, peers) = know_cluster(&config, options, world)?;
+        let (cluster, peers) = load_cluster(&config, options, env)?;
         let formation = cluster.formation();
         let secret = formation.secret().clone();
-        let identity = Identity::of(formation, &*world.meta, &*world.entropy)?;
+        let identity = Identity::load(formation, &*env.meta, &*env.entropy)?;
         let (bus_port, timing) = (bus_port_of(&config, ports), timing_of(&config));
-        let reclaim = Reclaim::start(world.offload).map_err(|source| {
+        let reclaim = Reclaim::start(env.offload).map_err(|source| {
             let doing = "start the thread that frees memory";
             StartError::System { doing, source }
         })?;
         let stop = Stop::default();
         let mut pending_settings =
-            PendingSettings::new(|name| config.given(name), cluster.is_single_shard());
-        if cluster.is_alone() {
+            PendingSettings::new(|name| config.explicit_value(name), cluster.is_single_shard());
+        if cluster.is_single_node() {
             pending_settings = pending_settings.discarding_incomplete_sync();
         }
         let shard = Shard::new(quoris_shard::Parts {
@@ -88,44 +88,44 @@ impl Node {
             cluster: Rc::clone(&cluster),
             reclaim,
             pending_settings,
-            clock: Rc::clone(&world.clock),
-            entropy: Rc::clone(&world.entropy),
-            journal: Rc::clone(&world.journal),
+            clock: Rc::clone(&env.clock),
+            entropy: Rc::clone(&env.entropy),
+            event_log: Rc::clone(&env.event_log),
             stop: stop.clone(),
         });
-        let clients = Parts { config, identity, shard: Rc::clone(&shard), doors, ports, tls, stop };
-        let gateway = Gateway::new(clients, world)?;
-        if !cluster.is_alone() {
-            shard.follow_settings();
+        let clients = GatewayParts { config, identity, shard: Rc::clone(&shard), listeners, ports, tls, stop };
+        let gateway = Gateway::new(clients, env)?;
+        if !cluster.is_single_node() {
+            shard.sync_settings();
         }
-        let pulse = pulse_of(&gateway, &peers, world.offload);
-        let groups = consensus::World {
-            disk: Arc::clone(&world.disk),
-            meta: Arc::clone(&world.meta),
-            syncers: Arc::clone(&world.syncers),
-            offload: world.offload,
+        let pulse = background_heartbeats(&gateway, &peers, env.offload);
+        let groups = consensus::GroupEnv {
+            disk: Arc::clone(&env.disk),
+            meta: Arc::clone(&env.meta),
+            syncers: Arc::clone(&env.syncers),
+            offload: env.offload,
             peers,
             registry: Registry::new(),
-            clock: consensus::NodeClock::new(Rc::clone(&world.clock)),
-            scope: Scope::new(world.entropy.next_u64()),
-            pulse,
+            clock: consensus::NodeClock::new(Rc::clone(&env.clock)),
+            scope: RngScope::new(env.entropy.next_u64()),
+            watchdog: pulse,
         };
         let admission = Admission::with_limit(timing, bus_limit);
-        let bus = OpenBus::open(&world.transport, &binds, bus_port, || Bus {
+        let bus = BusListeners::open(&env.transport, &binds, bus_port, || Bus {
             secret: Some(secret.clone()),
             groups: groups.registry.clone(),
             admin: Rc::new(ClusterAdmin(Rc::clone(&cluster))),
             messages: Some(gateway.messages()),
-            arrivals: Some(Rc::new(ShardArrivals(Rc::downgrade(&shard)))),
+            migrations: Some(Rc::new(ShardMigrationHandler(Rc::downgrade(&shard)))),
             peers: groups.peers.clone(),
             admission: admission.clone(),
         });
         let bus = bus.await.map_err(|(address, source)| StartError::Bus { address, source })?;
         let mut tasks = JoinSet::new();
-        gateway.begin(&mut tasks);
+        gateway.start_client_tasks(&mut tasks);
         tasks.spawn_local(Loading::run(Rc::clone(&shard)));
-        let (dir, dump) = directory(&gateway);
-        if gateway.shard.loading.begin(bytes_on_disk(&*world.disk, &dir, &dump)) {
+        let (dir, redis_files) = data_paths(&gateway);
+        if gateway.shard.loading.begin(bytes_on_disk(&*env.disk, &dir, &redis_files)) {
             gateway.accept(std::mem::take(&mut opened));
         }
         let group = match start_shard(&gateway, &groups).await {
@@ -136,19 +136,19 @@ impl Node {
                 return Err(error);
             }
         };
-        shard.join(group.clone());
-        let started = cluster.start(group, timing, &groups, gateway.follow_cluster()).await;
+        shard.set_group(group.clone());
+        let started = cluster.start(group, timing, &groups, gateway.cluster_change_handler()).await;
         started.map_err(|source| {
             let dir = gateway.config.borrow().dir().to_owned();
             StartError::Topology { dir, source }
         })?;
 
-        shard.tasks(&mut tasks);
-        gateway.go_on(&mut tasks);
+        shard.spawn_tasks(&mut tasks);
+        gateway.start_background_tasks(&mut tasks);
         gateway.accept(opened);
-        gateway.journal.open();
-        warn_of_lost_writes(world);
-        gateway.journal.note(Event::Started { version: env!("CARGO_PKG_VERSION").to_owned() });
+        gateway.event_log.open();
+        warn_of_lost_writes(env);
+        gateway.event_log.record(Event::Started { version: env!("CARGO_PKG_VERSION").to_owned() });
         Ok(Node { gateway, addresses, tasks, bus })
     }
 
@@ -174,8 +174,8 @@ impl Node {
             self.gateway.finish_archive().await;
             // The node stops even if the leadership transfer fails.
             let cluster = self.gateway.cluster();
-            let _ = tokio::time::timeout(timing.handover_timeout(), cluster.hand_over_all()).await;
-            cluster.name_successor().await;
+            let _ = tokio::time::timeout(timing.handover_timeout(), cluster.transfer_all_leadership()).await;
+            cluster.announce_successor().await;
         }
         if exit != Exit::Failed {
             self.gateway.drain().await;
@@ -183,19 +183,19 @@ impl Node {
         self.tasks.shutdown().await;
         self.gateway.close().await;
         self.gateway.cluster().stop().await;
-        let group = self.gateway.shard.leave();
+        let group = self.gateway.shard.take_group();
         if let Some(group) = group {
             group.shutdown().await;
         }
         self.bus.close(timing.shutdown_timeout()).await;
-        self.gateway.journal.note(Event::Stopped { reason: exit.as_str().to_owned() });
+        self.gateway.event_log.record(Event::Stopped { reason: exit.as_str().to_owned() });
         exit
     }
 }
 
 /// Repeats the report at every start, until an operator has dealt with the copy and removed it.
-fn warn_of_lost_writes<T: Transport>(world: &World<T>) {
-    let lost_writes = LostWrites::new(Arc::clone(&world.disk), world.data.path());
+fn warn_of_lost_writes<T: Transport>(env: &Env<T>) {
+    let lost_writes = LostWrites::new(Arc::clone(&env.disk), env.data.path());
     for path in lost_writes.list(LostWrites::ACKNOWLEDGED).unwrap_or_default() {
         tracing::warn!(
             path = %path.display(),
@@ -206,53 +206,53 @@ fn warn_of_lost_writes<T: Transport>(world: &World<T>) {
 }
 
 /// Loads the node's cluster membership and creates the connection pool for its peers.
-fn know_cluster<T: Transport>(
+fn load_cluster<T: Transport>(
     config: &Config,
     options: ClusterOptions,
-    world: &World<T>,
+    env: &Env<T>,
 ) -> Result<(Rc<Cluster>, Peers), StartError> {
-    let secret = told_secret(config, &*world.disk)?;
+    let secret = configured_secret(config, &*env.disk)?;
     let local = options.address.to_address();
     let formation =
-        Formation::load(&world.disk, &*world.meta, &world.data, &local, secret, &*world.entropy)?;
+        Formation::load(&env.disk, &*env.meta, &env.data, &local, secret, &*env.entropy)?;
     let addresses = Addresses::default();
-    let book = Arc::new(addresses.clone());
-    let encryption = encryption_of(config, formation.encrypts());
-    let tls = BusTls::new(Some(formation.secret()), encryption, world.offload);
-    let (transport, seed) = (world.transport.clone(), world.entropy.next_u64());
-    let peers = Peers::new(transport, book, Some(formation.secret()), tls, timing_of(config), seed);
+    let address_book = Arc::new(addresses.clone());
+    let encryption = encryption_of(config, formation.is_bus_encrypted());
+    let tls = BusTls::new(Some(formation.secret()), encryption, env.offload);
+    let (transport, seed) = (env.transport.clone(), env.entropy.next_u64());
+    let peers = Peers::new(transport, address_book, Some(formation.secret()), tls, timing_of(config), seed);
     let cluster =
-        Cluster::new(formation, options, (addresses, peers.clone()), world.engine_version, world)?;
+        Cluster::new(formation, options, (addresses, peers.clone()), env.engine_version, env)?;
     Ok((cluster, peers))
 }
 
 /// Creates the background heartbeat sender, which preserves leadership while the node thread is
 /// busy. Returns `None` in the simulation, which has no threads.
-fn pulse_of(gateway: &Gateway, peers: &Peers, offload: Offload) -> Option<Pulse> {
+fn background_heartbeats(gateway: &Gateway, peers: &Peers, offload: Offload) -> Option<StallWatchdog> {
     let config = gateway.config.borrow();
-    let pulse = || Pulse::new(peers, timing_of(&config), config.engine_stall_timeout());
+    let pulse = || StallWatchdog::new(peers, timing_of(&config), config.engine_stall_timeout());
     (offload == Offload::Threads).then(pulse)
 }
 
 /// Reads `cluster-secret-file`, if configured, and trims surrounding whitespace.
-fn told_secret(config: &Config, disk: &dyn Disk) -> Result<Option<Secret>, StartError> {
+fn configured_secret(config: &Config, disk: &dyn Disk) -> Result<Option<Secret>, StartError> {
     let Some(path) = config.cluster_secret_file() else { return Ok(None) };
-    let refused = |problem: String| StartError::Secret { path: path.to_owned(), problem };
-    let bytes = read_file(disk, path).map_err(|error| refused(error.to_string()))?;
+    let invalid = |problem: String| StartError::Secret { path: path.to_owned(), problem };
+    let bytes = read_file(disk, path).map_err(|error| invalid(error.to_string()))?;
     let text = String::from_utf8_lossy(&bytes);
     let secret = Secret::new(text.trim());
-    secret.map(Some).ok_or_else(|| refused("not a line of visible ASCII characters".to_owned()))
+    secret.map(Some).ok_or_else(|| invalid("not a line of visible ASCII characters".to_owned()))
 }
 
 /// Returns the data directory and the Redis RDB and AOF files that a new node imports from it.
-fn directory(gateway: &Gateway) -> (PathBuf, RedisFiles) {
+fn data_paths(gateway: &Gateway) -> (PathBuf, RedisFiles) {
     let config = gateway.config.borrow();
     let files = RedisFiles {
         dir: config.dir().to_owned(),
         rdb_name: config.dbfilename().to_owned(),
         aof_dir_name: config.appenddirname().to_owned(),
         aof_name: config.appendfilename().to_owned(),
-        appendonly: config.given("appendonly").map(|_| config.appendonly()),
+        appendonly: config.explicit_value("appendonly").map(|_| config.appendonly()),
         load_truncated: config.aof_load_truncated(),
     };
     (files.dir.clone(), files)
@@ -260,35 +260,35 @@ fn directory(gateway: &Gateway) -> (PathBuf, RedisFiles) {
 
 async fn start_shard(
     gateway: &Rc<Gateway>,
-    world: &consensus::World,
+    env: &consensus::GroupEnv,
 ) -> Result<GroupHandle, StartError> {
-    let (dir, dump) = directory(gateway);
+    let (dir, redis_files) = data_paths(gateway);
     let machine = Rc::new(RefCell::new(ShardMachine::new(&gateway.shard)));
-    let (options, outcomes) = (group_options(gateway), gateway.outcomes());
+    let (options, outcomes) = (group_options(gateway), gateway.proposal_failure_handler());
     let seeds = Seeds { hash: gateway.identity.hash_seed };
     let start = async {
-        let taken_in = take_in(&gateway.shard, (&dump, seeds), &options, &world.disk).await;
-        taken_in.map_err(|NotTakenIn { path, problem }| StartError::Dump { path, problem })?;
-        Ok::<_, StartError>(GroupHandle::start(options, machine, outcomes, world).await)
+        let imported = import_rdb(&gateway.shard, (&redis_files, seeds), &options, &env.disk).await;
+        imported.map_err(|ImportError { path, reason: problem }| StartError::Import { path, problem })?;
+        Ok::<_, StartError>(GroupHandle::start(options, machine, outcomes, env).await)
     };
     let mut stopped = gateway.stopped();
     let started = tokio::select! {
         biased;
         started = start => started?,
         _ = stopped.wait_for(Option::is_some) => {
-            gateway.shard.loading.recovery.give_up();
+            gateway.shard.loading.progress.cancel();
             return Err(StartError::Stopped);
         }
     };
     started.map_err(|source| match source {
-        GroupError::Gap(problem) => StartError::Gap { problem, remedy: remedy(gateway, &dir) },
+        GroupError::Gap(error) => StartError::Gap { problem: error, remedy: recovery_instructions(gateway, &dir) },
         source => StartError::Shard { dir, source },
     })
 }
 
 /// Returns instructions for recovering the shard's state. All replicas share one log, so a snapshot
 /// from any of them works if the local log reaches back to it.
-fn remedy(gateway: &Gateway, dir: &Path) -> String {
+fn recovery_instructions(gateway: &Gateway, dir: &Path) -> String {
     let cluster = gateway.cluster();
     let (topology, me) = (cluster.topology(), cluster.formation().me());
     let members = topology.shard(cluster.formation().shard().id).map(|shard| &shard.members);
@@ -329,6 +329,6 @@ fn group_options(gateway: &Gateway) -> GroupOptions {
             },
             archive: archive_of(&config),
         },
-        sizes: log_sizes_of(&config),
+        compaction: log_sizes_of(&config),
     }
 }

@@ -41,14 +41,14 @@ impl Arena {
     }
 
     /// Makes the calling thread allocate from this arena.
-    fn enter(self) {
+    fn bind_thread(self) {
         use tikv_jemalloc_ctl::{Access as _, AsName as _};
         // On failure the node merely underreports its memory usage.
         let _ = b"thread.arena\0".name().write(self.0);
     }
 
     /// Reads the statistic `stats.arenas.<index>.<name>`, or returns 0 if it is unavailable.
-    fn count(self, what: &str) -> u64 {
+    fn stat(self, what: &str) -> u64 {
         use tikv_jemalloc_ctl::{Access as _, AsName as _};
         let name = format!("stats.arenas.{}.{what}\0", self.0);
         let count: Result<usize, _> = name.as_bytes().name().read();
@@ -59,22 +59,22 @@ impl Arena {
 impl SystemProcess {
     /// Creates the process view for one of `nodes` nodes. Must be called on the node thread, which
     /// it binds to `arena`.
-    pub fn of_node(
+    pub fn for_node(
         logging: Logging,
         arena: Option<Arena>,
         nodes: usize,
         descriptors: DescriptorBudget,
     ) -> Self {
         let process = SystemProcess { logging, arena, nodes, descriptors };
-        process.adopt_thread()();
+        process.thread_start_hook()();
         process
     }
 
     /// Returns a thread start hook that binds the thread to the node's arena, so that data loaded
     /// by a background thread (such as a snapshot) counts toward `maxmemory`.
-    pub fn adopt_thread(&self) -> impl Fn() + Send + Sync + use<> {
+    pub fn thread_start_hook(&self) -> impl Fn() + Send + Sync + use<> {
         let arena = self.arena;
-        move || arena.into_iter().for_each(Arena::enter)
+        move || arena.into_iter().for_each(Arena::bind_thread)
     }
 }
 
@@ -84,10 +84,10 @@ impl Process for SystemProcess {
         let allocated = self.allocated();
         let total = kilobytes("/proc/meminfo", "MemTotal:") * 1024;
         if let Some(arena) = self.arena {
-            let resident = arena.count("resident");
+            let resident = arena.stat("resident");
             return MemoryUse {
                 allocated,
-                active: arena.count("pactive") * PAGE_BYTES,
+                active: arena.stat("pactive") * PAGE_BYTES,
                 resident,
                 rss: if self.nodes == 1 { rss() } else { resident },
                 total,
@@ -108,7 +108,7 @@ impl Process for SystemProcess {
         // Advancing the epoch refreshes jemalloc's statistics; on failure they are only stale.
         let _ = epoch::advance();
         match self.arena {
-            Some(arena) => arena.count("small.allocated") + arena.count("large.allocated"),
+            Some(arena) => arena.stat("small.allocated") + arena.stat("large.allocated"),
             None => stats::allocated::read().map_or(0, |bytes| bytes as u64),
         }
     }
@@ -137,17 +137,17 @@ impl Process for SystemProcess {
     }
 
     fn cpu(&self) -> CpuUse {
-        let (thread_user, thread_system) = ticks("/proc/thread-self/stat");
+        let (thread_user, thread_system) = cpu_times("/proc/thread-self/stat");
         // Background threads cannot be attributed to a node, so with several nodes only the node
         // thread is counted.
         let is_shared = self.nodes > 1;
         let whole = if is_shared { "/proc/thread-self/stat" } else { "/proc/self/stat" };
-        let (user, system) = ticks(whole);
+        let (user, system) = cpu_times(whole);
         CpuUse { user, system, thread_user, thread_system }
     }
 
     fn disk(&self, directory: &Path) -> Option<DiskUse> {
-        disk_under(directory)
+        disk_usage(directory)
     }
 
     fn id(&self) -> u32 {
@@ -187,7 +187,7 @@ impl Process for SystemProcess {
         Some(report)
     }
 
-    fn allocate_tightly(&self, is_on: bool) {
+    fn set_compacting_allocation(&self, is_on: bool) {
         use tikv_jemalloc_ctl::{Access as _, AsName as _};
         // The thread cache returns the most recently freed block, whereas the arena fills its
         // oldest page that has room. A failure only makes defragmentation ineffective.
@@ -216,7 +216,7 @@ impl Process for SystemProcess {
         std::thread::sleep(time);
     }
 
-    fn clients_possible(&self, wanted: usize) -> usize {
+    fn reserve_clients(&self, wanted: usize) -> usize {
         self.descriptors.with_maxclients(wanted).clients.min(wanted)
     }
 
@@ -228,13 +228,13 @@ impl Process for SystemProcess {
         self.logging.set_level(level);
     }
 
-    fn takes_traces(&self) -> bool {
-        self.logging.feed().is_some()
+    fn exports_traces(&self) -> bool {
+        self.logging.export_queue().is_some()
     }
 
-    fn take_trace(&self, trace: Trace) {
-        if let Some(feed) = self.logging.feed() {
-            feed.trace(trace);
+    fn export_trace(&self, trace: Trace) {
+        if let Some(feed) = self.logging.export_queue() {
+            feed.push_trace(trace);
         }
     }
 }
@@ -264,7 +264,7 @@ fn rss() -> u64 {
     kilobytes("/proc/self/status", "VmRSS:") * 1024
 }
 
-fn disk_under(directory: &Path) -> Option<DiskUse> {
+fn disk_usage(directory: &Path) -> Option<DiskUse> {
     let disk = rustix::fs::statvfs(directory).ok()?;
     let bytes = |blocks| disk.f_frsize * blocks;
     Some(DiskUse { total: bytes(disk.f_blocks), free: bytes(disk.f_bavail) })
@@ -282,14 +282,14 @@ fn kilobytes(path: &str, name: &str) -> u64 {
 const TICK: Duration = Duration::from_millis(10);
 
 /// Reads the user and system CPU time from a `/proc` `stat` file.
-fn ticks(path: &str) -> (Duration, Duration) {
+fn cpu_times(path: &str) -> (Duration, Duration) {
     let text = fs::read_to_string(path).unwrap_or_default();
-    ticks_of(&text).unwrap_or_default()
+    parse_cpu_times(&text).unwrap_or_default()
 }
 
 /// Parses `utime` and `stime`, the 12th and 13th fields after the parenthesized command name. The
 /// name may contain spaces and parentheses.
-fn ticks_of(stat: &str) -> Option<(Duration, Duration)> {
+fn parse_cpu_times(stat: &str) -> Option<(Duration, Duration)> {
     let (_, rest) = stat.rsplit_once(')')?;
     let mut fields = rest.split_ascii_whitespace().skip(11);
     let mut time = || Some(TICK * fields.next()?.parse::<u32>().ok()?);
@@ -301,23 +301,23 @@ mod tests {
     use super::*;
 
     #[test]
-    fn times_are_found_behind_any_name() {
+    fn parses_cpu_times_after_any_command_name() {
         let stat = "1 (a b) c) S 0 1 1 0 -1 4194560 9 8 7 6 250 31 5 4 20 0 1 0 5";
         let expected = (Duration::from_millis(2500), Duration::from_millis(310));
-        assert_eq!(ticks_of(stat), Some(expected));
-        assert_eq!(ticks_of(""), None);
+        assert_eq!(parse_cpu_times(stat), Some(expected));
+        assert_eq!(parse_cpu_times(""), None);
     }
 
     #[test]
-    fn this_process_has_memory() {
+    fn reads_resident_set_size() {
         assert!(kilobytes("/proc/self/status", "VmRSS:") > 0);
         assert_eq!(kilobytes("/proc/self/status", "NoSuchThing:"), 0);
     }
 
     #[test]
-    fn its_disk_has_a_size() {
-        let disk = disk_under(&std::env::temp_dir()).expect("there is one");
+    fn reads_disk_usage() {
+        let disk = disk_usage(&std::env::temp_dir()).expect("there is one");
         assert!(disk.free <= disk.total && disk.total > 0, "{disk:?}");
-        assert_eq!(disk_under(Path::new("/no/such/directory")), None);
+        assert_eq!(disk_usage(Path::new("/no/such/directory")), None);
     }
 }

@@ -22,7 +22,7 @@ use quoris_storage::{
 use serde::Serialize;
 
 /// The size at which buffered snapshot data is written out.
-const PIECE_BYTES: usize = 1 << 20;
+const CHUNK_BYTES: usize = 1 << 20;
 
 /// How much log after the target time is searched for migrations; bounds the tolerated clock skew.
 const LOOKAHEAD_MS: u64 = 60_000;
@@ -47,7 +47,7 @@ pub struct Replay {
 
 /// The report of a replay, printed as JSON.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
-pub struct Replayed {
+pub struct ReplayReport {
     /// The snapshot of the resulting state.
     pub file: PathBuf,
     /// The last applied entry.
@@ -79,8 +79,8 @@ pub struct Transition {
 
 impl Replay {
     /// Parses the arguments after `--replay`.
-    pub(crate) fn parse(words: &[String]) -> Option<Replay> {
-        let [backup, archive, until_ms, into, options @ ..] = words else { return None };
+    pub(crate) fn parse(args: &[String]) -> Option<Replay> {
+        let [backup, archive, until_ms, into, options @ ..] = args else { return None };
         let [backup, archive, into] = [backup, archive, into].map(PathBuf::from);
         let (mut new_shard, mut last_index) = (None, None);
         for option in options {
@@ -100,11 +100,11 @@ impl Replay {
     /// Returns an error if the backup is unreadable or newer than the target time, or if the result
     /// cannot be written. Gaps and corruption in the archive are recorded in the [`ReplayReport`]
     /// instead.
-    pub fn run(&self, disk: &Arc<dyn Disk>) -> anyhow::Result<Replayed> {
+    pub fn run(&self, disk: &Arc<dyn Disk>) -> anyhow::Result<ReplayReport> {
         let backup = SnapshotFile::open(&**disk, &self.backup)?;
         let mut state = match &self.new_shard {
-            Some(shard) => State::empty(shard, &backup)?,
-            None => State::load(&backup)?,
+            Some(shard) => ReplayState::empty(shard, &backup)?,
+            None => ReplayState::load(&backup)?,
         };
         ensure!(
             state.time_ms() <= self.until_ms,
@@ -113,22 +113,22 @@ impl Replay {
             utc::format(state.time_ms())
         );
         let archive = Archive::new(Arc::clone(disk), &self.archive, &state.meta.group);
-        let mut report = Replayed::default();
+        let mut report = ReplayReport::default();
         let outcome = self.apply(&mut state, &archive, disk, &mut report);
         if report.next_ms.is_none() {
             report.problem = outcome.err().map(|error| format!("{error:#}"));
         }
         let snapshots = Snapshots::open(Arc::clone(disk), &self.into, &state.meta.group)?;
         let file = state.save(&snapshots)?.path().to_owned();
-        Ok(Replayed { file, index: state.meta.index, time_ms: state.time_ms(), ..report })
+        Ok(ReplayReport { file, index: state.meta.index, time_ms: state.time_ms(), ..report })
     }
 
     fn apply(
         &self,
-        state: &mut State,
+        state: &mut ReplayState,
         archive: &Archive,
         disk: &Arc<dyn Disk>,
-        report: &mut Replayed,
+        report: &mut ReplayReport,
     ) -> anyhow::Result<()> {
         let end = archive.segments()?.iter().map(|segment| segment.last).max();
         let end = end.map(|end| end.min(self.last_index.unwrap_or(u64::MAX)));
@@ -158,9 +158,9 @@ impl Replay {
 
     fn step(
         &self,
-        state: &mut State,
+        state: &mut ReplayState,
         record: &Record,
-        report: &mut Replayed,
+        report: &mut ReplayReport,
     ) -> anyhow::Result<()> {
         let Record { index, term, stamp, .. } = *record;
         let next = state.next_index;
@@ -199,8 +199,8 @@ impl Replay {
 fn staged_attempt(payload: &[u8]) -> Option<String> {
     let count_end = payload.iter().position(|byte| *byte == b'\n')?;
     let rest = payload[count_end..].strip_prefix(b"\n$12\r\nquoris.slots\r\n$5\r\nstage\r\n")?;
-    let mut words = str::from_utf8(rest).ok()?.lines().skip(1).step_by(2);
-    Some(format!("{} {}", words.next()?, words.next()?))
+    let mut args = str::from_utf8(rest).ok()?.lines().skip(1).step_by(2);
+    Some(format!("{} {}", args.next()?, args.next()?))
 }
 
 /// The argument if the payload is `quoris.config <text>`.
@@ -210,30 +210,30 @@ fn logged_config(payload: &[u8]) -> Option<&[u8]> {
 }
 
 /// The shard state being rebuilt, without Raft or networking.
-struct State {
+struct ReplayState {
     engine: Engine,
     /// The last applied entry.
     meta: SnapshotMeta,
     next_index: u64,
 }
 
-impl State {
-    fn load(file: &SnapshotFile) -> anyhow::Result<State> {
-        let mut loader = Loader::of_state();
-        file.read_state(|piece| loader.take(piece).map_err(|problem| problem.to_string()))?;
+impl ReplayState {
+    fn load(file: &SnapshotFile) -> anyhow::Result<ReplayState> {
+        let mut loader = Loader::headerless();
+        file.read_state(|chunk| loader.push(chunk).map_err(|error| error.to_string()))?;
         let path = file.path().display().to_string();
         let mut engine = loader.finish().context(path)?;
         host_scripts(&mut engine);
-        Ok(State { engine, meta: file.meta().clone(), next_index: file.meta().index + 1 })
+        Ok(ReplayState { engine, meta: file.meta().clone(), next_index: file.meta().index + 1 })
     }
 
     /// A shard before its first entry. `sibling` is a snapshot of any shard of the same cluster.
-    fn empty(shard: &str, sibling: &SnapshotFile) -> anyhow::Result<State> {
+    fn empty(shard: &str, sibling: &SnapshotFile) -> anyhow::Result<ReplayState> {
         let mut engine = empty_engine(sibling.preamble()?.hash_seed);
         host_scripts(&mut engine);
         let meta =
             SnapshotMeta { group: shard.to_owned(), index: 0, term: 0, ..sibling.meta().clone() };
-        Ok(State { engine, meta, next_index: 0 })
+        Ok(ReplayState { engine, meta, next_index: 0 })
     }
 
     fn time_ms(&self) -> u64 {
@@ -258,12 +258,12 @@ impl State {
     fn save(&mut self, snapshots: &Snapshots) -> anyhow::Result<SnapshotFile> {
         let mut writer = snapshots.begin(&self.meta)?;
         self.engine.begin_snapshot(false);
-        let (mut piece, mut goes_on) = (Vec::new(), true);
-        while goes_on {
-            goes_on = self.engine.write_snapshot(&mut piece);
-            if piece.len() >= PIECE_BYTES || !goes_on {
-                writer.write(&piece)?;
-                piece.clear();
+        let (mut chunk, mut has_more) = (Vec::new(), true);
+        while has_more {
+            has_more = self.engine.write_snapshot(&mut chunk);
+            if chunk.len() >= CHUNK_BYTES || !has_more {
+                writer.write(&chunk)?;
+                chunk.clear();
             }
         }
         Ok(writer.finish()?)

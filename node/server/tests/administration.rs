@@ -15,7 +15,7 @@ async fn info(client: &mut Client, sections: &str) -> Vec<String> {
 }
 
 #[test]
-fn errors_are_those_of_redis() {
+fn error_replies_match_redis() {
     with_node(&[], async |gateway| {
         let mut client = Client::connect(&gateway).await;
         for (request, expected) in [
@@ -73,7 +73,7 @@ fn errors_are_those_of_redis() {
 }
 
 #[test]
-fn a_client_describes_itself() {
+fn client_info_has_redis_fields() {
     with_node(&[], async |gateway| {
         let mut client = Client::connect(&gateway).await;
         client.assert_reply("CLIENT SETNAME me", "+OK\r\n").await;
@@ -103,7 +103,7 @@ fn a_client_describes_itself() {
 }
 
 #[test]
-fn clients_are_listed_and_killed_by_what_they_are() {
+fn client_list_and_kill_apply_filters() {
     with_node(&[], async |gateway| {
         let mut first = Client::connect(&gateway).await;
         first.assert_reply("CLIENT ID", ":1\r\n").await;
@@ -122,7 +122,7 @@ fn clients_are_listed_and_killed_by_what_they_are() {
 }
 
 #[test]
-fn replies_are_left_out_on_request() {
+fn client_reply_suppresses_replies() {
     with_node(&[], async |gateway| {
         let mut client = Client::connect(&gateway).await;
         client.send(b"CLIENT REPLY OFF\r\nPING\r\nSET a 1\r\nCLIENT REPLY ON\r\n").await;
@@ -133,7 +133,7 @@ fn replies_are_left_out_on_request() {
 }
 
 #[test]
-fn a_pause_holds_writes_back_until_it_ends() {
+fn client_pause_delays_writes_until_unpause() {
     with_node(&[], async |gateway| {
         let (mut one, mut other) =
             (Client::connect(&gateway).await, Client::connect(&gateway).await);
@@ -147,7 +147,7 @@ fn a_pause_holds_writes_back_until_it_ends() {
 }
 
 #[test]
-fn info_has_every_field_once_and_the_sections_asked_for() {
+fn info_returns_requested_sections_without_duplicates() {
     with_node(&[], async |gateway| {
         let mut client = Client::connect(&gateway).await;
         client.send(b"GET gone\r\nSET a 1 EX 1000\r\nGET a\r\n").await;
@@ -186,7 +186,7 @@ fn info_has_every_field_once_and_the_sections_asked_for() {
 }
 
 #[test]
-fn replicated_directives_change_by_an_entry_and_others_at_once() {
+fn config_set_applies_replicated_and_local_directives() {
     with_node(&[], async |gateway| {
         let mut client = Client::connect(&gateway).await;
         let before = gateway.shard.counts.entries_proposed.get();
@@ -217,19 +217,19 @@ fn replicated_directives_change_by_an_entry_and_others_at_once() {
 }
 
 #[test]
-fn a_password_counts_from_the_next_connection_on() {
+fn requirepass_applies_to_new_connections_only() {
     with_node(&[], async |gateway| {
         let mut client = Client::connect(&gateway).await;
         client.assert_reply("CONFIG SET requirepass secret", "+OK\r\n").await;
         client.assert_reply("PING", "+PONG\r\n").await;
-        let mut stranger = Client::connect(&gateway).await;
-        stranger.assert_reply("PING", "-NOAUTH Authentication required.\r\n").await;
-        stranger.assert_reply("AUTH secret", "+OK\r\n").await;
+        let mut unauthenticated = Client::connect(&gateway).await;
+        unauthenticated.assert_reply("PING", "-NOAUTH Authentication required.\r\n").await;
+        unauthenticated.assert_reply("AUTH secret", "+OK\r\n").await;
     });
 }
 
 #[test]
-fn the_slow_log_keeps_words_but_no_secrets() {
+fn slowlog_redacts_secrets() {
     with_node(&["--slowlog-log-slower-than", "0"], async |gateway| {
         let mut client = Client::connect(&gateway).await;
         client.assert_reply("SLOWLOG RESET", "+OK\r\n").await;
@@ -252,7 +252,7 @@ fn the_slow_log_keeps_words_but_no_secrets() {
 }
 
 #[test]
-fn the_command_log_keeps_large_requests_and_replies() {
+fn commandlog_records_large_requests_and_replies() {
     let sizes = ["--commandlog-request-larger-than", "40", "--commandlog-reply-larger-than", "20"];
     with_node(&sizes, async |gateway| {
         let mut client = Client::connect(&gateway).await;
@@ -283,7 +283,7 @@ fn the_command_log_keeps_large_requests_and_replies() {
 }
 
 #[test]
-fn a_monitor_sees_commands_and_no_secrets() {
+fn monitor_shows_commands_and_redacts_secrets() {
     with_node(&[], async |gateway| {
         let mut monitor = Client::connect(&gateway).await;
         monitor.assert_reply("MONITOR", "+OK\r\n").await;
@@ -298,8 +298,8 @@ fn a_monitor_sees_commands_and_no_secrets() {
             "\"GET\" \"a\"",
         ] {
             let line = monitor.read_line().await;
-            let (_, words) = line.split_once("] ").expect("time, database and client come first");
-            assert_eq!(words, expected);
+            let (_, args) = line.split_once("] ").expect("time, database and client come first");
+            assert_eq!(args, expected);
         }
         monitor.assert_reply("RESET", "+RESET\r\n").await;
         client.send(b"PING\r\n").await;
@@ -308,7 +308,7 @@ fn a_monitor_sees_commands_and_no_secrets() {
 }
 
 #[test]
-fn debug_works_where_it_is_allowed() {
+fn debug_subcommands_work_when_enabled() {
     with_node(&["--enable-debug-command", "local"], async |gateway| {
         let mut client = Client::connect(&gateway).await;
         let zeros = "0".repeat(40);
@@ -337,7 +337,7 @@ fn debug_works_where_it_is_allowed() {
 }
 
 #[test]
-fn keys_of_requests_are_found() {
+fn command_getkeys_extracts_keys() {
     with_node(&[], async |gateway| {
         let mut client = Client::connect(&gateway).await;
         client
@@ -361,7 +361,7 @@ fn keys_of_requests_are_found() {
 }
 
 #[test]
-fn every_container_has_help() {
+fn container_commands_have_help() {
     with_node(&["--enable-debug-command", "yes"], async |gateway| {
         let mut client = Client::connect(&gateway).await;
         for name in ["CLIENT", "COMMAND", "CONFIG", "DEBUG", "LATENCY", "MEMORY", "SLOWLOG"] {
@@ -379,7 +379,7 @@ fn every_container_has_help() {
 }
 
 #[test]
-fn waitaof_syncs_where_writes_do_not() {
+fn waitaof_forces_fsync_in_every_appendfsync_mode() {
     for mode in ["always", "everysec", "no"] {
         with_node(&["--appendfsync", mode], async |gateway| {
             let mut client = Client::connect(&gateway).await;
@@ -400,7 +400,7 @@ async fn fill(client: &mut Client, key: &str) {
 }
 
 #[test]
-fn what_a_transaction_removes_is_freed_apart_like_anything_else() {
+fn values_deleted_in_transaction_are_freed_lazily() {
     with_node(&[], async |gateway| {
         let mut client = Client::connect(&gateway).await;
         let removals = [
@@ -409,13 +409,13 @@ fn what_a_transaction_removes_is_freed_apart_like_anything_else() {
             ("SET big x", "+OK"),
             ("EVAL \"return redis.call('DEL', KEYS[1])\" 1 big", ":1"),
         ];
-        for (at, (removal, said)) in removals.into_iter().enumerate() {
+        for (at, (removal, reply)) in removals.into_iter().enumerate() {
             fill(&mut client, "big").await;
             client.assert_reply("MULTI", "+OK\r\n").await;
             client.assert_reply(removal, "+QUEUED\r\n").await;
             client.assert_reply("DEL big", "+QUEUED\r\n").await;
             let behind = i32::from(removal.starts_with("SET"));
-            client.assert_reply("EXEC", &format!("*2\r\n{said}\r\n:{behind}\r\n")).await;
+            client.assert_reply("EXEC", &format!("*2\r\n{reply}\r\n:{behind}\r\n")).await;
             let memory = info(&mut client, "memory").await;
             assert!(memory.contains(&format!("lazyfreed_objects:{}", at + 1)), "{removal}");
         }
@@ -423,7 +423,7 @@ fn what_a_transaction_removes_is_freed_apart_like_anything_else() {
 }
 
 #[test]
-fn big_values_that_were_removed_are_freed_apart_and_counted() {
+fn large_deleted_values_are_freed_lazily() {
     with_node(&[], async |gateway| {
         let mut client = Client::connect(&gateway).await;
         fill(&mut client, "big").await;
@@ -437,7 +437,7 @@ fn big_values_that_were_removed_are_freed_apart_and_counted() {
 }
 
 #[test]
-fn a_client_sees_what_it_has_sent_and_watches() {
+fn client_info_reports_traffic_and_watched_keys() {
     with_node(&[], async |gateway| {
         let mut client = Client::connect(&gateway).await;
         client.assert_reply("WATCH a b a", "+OK\r\n").await;
@@ -455,7 +455,7 @@ fn a_client_sees_what_it_has_sent_and_watches() {
 }
 
 #[test]
-fn reads_that_do_not_touch_leave_the_idle_time_alone() {
+fn no_touch_reads_preserve_idle_time() {
     with_node(&[], async |gateway| {
         let (mut client, mut other) =
             (Client::connect(&gateway).await, Client::connect(&gateway).await);
@@ -476,7 +476,7 @@ fn reads_that_do_not_touch_leave_the_idle_time_alone() {
 }
 
 #[test]
-fn every_draw_is_another() {
+fn random_read_commands_vary_their_results() {
     with_node(&[], async |gateway| {
         let mut client = Client::connect(&gateway).await;
         client.assert_reply("SADD set 0 1 2 3 4 5 6 7 8 9", ":10\r\n").await;
@@ -495,7 +495,7 @@ fn every_draw_is_another() {
 }
 
 #[test]
-fn a_node_listens_where_it_is_told_to() {
+fn config_set_rebinds_port_and_address() {
     with_node(&[], async |gateway| {
         let mut client = Client::connect(&gateway).await;
         let before = gateway.ports.get().plain;
@@ -522,7 +522,7 @@ fn a_node_listens_where_it_is_told_to() {
 }
 
 #[test]
-fn counters_begin_anew_on_request() {
+fn config_resetstat_resets_counters() {
     with_node(&[], async |gateway| {
         let mut client = Client::connect(&gateway).await;
         fill(&mut client, "big").await;

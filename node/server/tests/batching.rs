@@ -9,7 +9,7 @@ use quoris_world::Exit;
 use support::{Client, run, start, with_node, test_env};
 
 #[test]
-fn the_writes_of_one_pipeline_are_one_entry() {
+fn pipelined_writes_share_one_log_entry() {
     with_node(&[], async |gateway| {
         let mut client = Client::connect(&gateway).await;
         client.assert_reply("SET warm up", "+OK\r\n").await;
@@ -28,7 +28,7 @@ fn the_writes_of_one_pipeline_are_one_entry() {
 }
 
 #[test]
-fn a_request_may_arrive_byte_by_byte() {
+fn request_can_arrive_byte_by_byte() {
     with_node(&[], async |gateway| {
         let mut client = Client::connect(&gateway).await;
         for byte in b"*3\r\n$3\r\nSET\r\n$1\r\na\r\n$3\r\nb\r\nc\r\n*2\r\n$3\r\nGET\r\n$1\r\na\r\n"
@@ -41,7 +41,7 @@ fn a_request_may_arrive_byte_by_byte() {
 }
 
 #[test]
-fn a_value_larger_than_every_buffer_arrives_whole() {
+fn value_larger_than_buffers_round_trips() {
     with_node(&[], async |gateway| {
         let mut client = Client::connect(&gateway).await;
         let value = "x".repeat(3_000_000);
@@ -56,7 +56,7 @@ fn a_value_larger_than_every_buffer_arrives_whole() {
 }
 
 #[test]
-fn more_output_than_the_socket_takes_is_sent_in_the_end() {
+fn output_larger_than_socket_buffer_is_flushed() {
     with_node(&[], async |gateway| {
         let mut client = Client::connect(&gateway).await;
         let value = "y".repeat(500_000);
@@ -74,7 +74,7 @@ fn more_output_than_the_socket_takes_is_sent_in_the_end() {
 }
 
 #[test]
-fn connections_of_one_turn_share_entries() {
+fn concurrent_connections_share_log_entries() {
     with_node(&[], async |gateway| {
         let mut clients = Vec::new();
         for _ in 0..20 {
@@ -101,10 +101,10 @@ fn connections_of_one_turn_share_entries() {
 }
 
 #[test]
-fn acknowledged_writes_are_there_after_a_restart() {
+fn acknowledged_writes_survive_restart() {
     run(async {
-        let world = test_env();
-        let running = start(&world, &[]).await;
+        let env = test_env();
+        let running = start(&env, &[]).await;
         let mut client = Client::connect(&running.gateway).await;
         client.send(b"SELECT 2\r\nSET a 1\r\nINCR a\r\nSELECT 0\r\nRPUSH l x y\r\n").await;
         client.expect("+OK\r\n+OK\r\n:2\r\n+OK\r\n:2\r\n").await;
@@ -112,7 +112,7 @@ fn acknowledged_writes_are_there_after_a_restart() {
         assert_eq!(running.task.await.expect("no panic"), Exit::Restart);
         assert_eq!(Rc::strong_count(&running.gateway), 1, "a stopped node leaked a gateway reference");
 
-        let running = start(&world, &[]).await;
+        let running = start(&env, &[]).await;
         let mut client = Client::connect(&running.gateway).await;
         client.assert_reply("LRANGE l 0 -1", "*2\r\n$1\r\nx\r\n$1\r\ny\r\n").await;
         client.send(b"SELECT 2\r\nGET a\r\n").await;
@@ -123,7 +123,7 @@ fn acknowledged_writes_are_there_after_a_restart() {
 }
 
 #[test]
-fn keys_expire_without_being_asked_for() {
+fn active_expiry_deletes_unaccessed_keys() {
     with_node(&["--hz", "500"], async |gateway| {
         let mut client = Client::connect(&gateway).await;
         client.assert_reply("SET lives x", "+OK\r\n").await;

@@ -5,12 +5,12 @@ mod support;
 use std::rc::Rc;
 use std::time::Duration;
 
-use quoris_gateway::Hold;
+use quoris_gateway::ParkReason;
 use quoris_world::Exit;
 use support::{SplitRoutes, Client, run, start, until_blocked, until_held, with_node, test_env};
 
 #[test]
-fn what_is_there_is_taken_at_once() {
+fn blocking_pop_returns_available_data_immediately() {
     with_node(&[], async |gateway| {
         let mut client = Client::connect(&gateway).await;
         client.send(b"RPUSH l a b c d\r\nZADD z 1 x 2 y 3 v 4 w\r\n").await;
@@ -29,7 +29,7 @@ fn what_is_there_is_taken_at_once() {
 }
 
 #[test]
-fn timeouts_and_their_errors_are_those_of_redis() {
+fn timeouts_and_errors_match_redis() {
     with_node(&[], async |gateway| {
         let mut client = Client::connect(&gateway).await;
         for line in ["BLPOP l x", "BRPOP l x", "BLMOVE l m LEFT LEFT x", "BZPOPMIN z x"] {
@@ -51,7 +51,7 @@ fn timeouts_and_their_errors_are_those_of_redis() {
 }
 
 #[test]
-fn a_push_serves_those_who_wait_in_the_order_in_which_they_came() {
+fn push_serves_blocked_clients_in_fifo_order() {
     with_node(&[], async |gateway| {
         let mut clients = Vec::new();
         for count in 1..=3 {
@@ -83,7 +83,7 @@ fn a_push_serves_those_who_wait_in_the_order_in_which_they_came() {
 }
 
 #[test]
-fn whatever_makes_a_key_appear_serves_those_who_wait_for_it() {
+fn any_command_that_creates_key_unblocks_clients() {
     let table = [
         ("BLPOP k 0", "RPUSH k v", "*2\r\n$1\r\nk\r\n$1\r\nv\r\n"),
         ("BLPOP k 0", "RPUSH o v\r\nRENAME o k", "*2\r\n$1\r\nk\r\n$1\r\nv\r\n"),
@@ -140,7 +140,7 @@ fn whatever_makes_a_key_appear_serves_those_who_wait_for_it() {
 }
 
 #[test]
-fn a_chain_of_moves_is_followed_to_its_end() {
+fn chained_blmove_unblocks_next_client() {
     with_node(&[], async |gateway| {
         let (mut one, mut two) = (Client::connect(&gateway).await, Client::connect(&gateway).await);
         one.send(b"BLMOVE a b LEFT LEFT 0\r\n").await;
@@ -156,7 +156,7 @@ fn a_chain_of_moves_is_followed_to_its_end() {
 }
 
 #[test]
-fn a_destination_of_another_type_is_the_clients_mistake() {
+fn wrong_type_is_reported_to_blocked_client() {
     with_node(&[], async |gateway| {
         let mut client = Client::connect(&gateway).await;
         let wrong = "-WRONGTYPE Operation against a key holding the wrong kind of value\r\n";
@@ -173,7 +173,7 @@ fn a_destination_of_another_type_is_the_clients_mistake() {
 }
 
 #[test]
-fn inside_a_transaction_nobody_waits() {
+fn commands_do_not_block_in_transaction() {
     with_node(&[], async |gateway| {
         let mut client = Client::connect(&gateway).await;
         client.send(b"MULTI\r\nBLPOP l 0\r\nBLMOVE l m LEFT LEFT 0\r\nBZMPOP 0 1 z MIN\r\nRPUSH l v\r\nBLPOP l 0\r\nEXEC\r\n").await;
@@ -185,7 +185,7 @@ fn inside_a_transaction_nobody_waits() {
 }
 
 #[test]
-fn nothing_is_popped_for_a_client_that_is_gone() {
+fn disconnected_client_pops_nothing() {
     with_node(&[], async |gateway| {
         let mut pusher = Client::connect(&gateway).await;
         pusher.assert_reply("CLIENT ID", ":1\r\n").await;
@@ -204,7 +204,7 @@ fn nothing_is_popped_for_a_client_that_is_gone() {
 }
 
 #[test]
-fn client_unblock_ends_a_wait() {
+fn client_unblock_wakes_blocked_client() {
     with_node(&[], async |gateway| {
         let mut other = Client::connect(&gateway).await;
         other.assert_reply("CLIENT ID", ":1\r\n").await;
@@ -228,7 +228,7 @@ fn client_unblock_ends_a_wait() {
         let error = "-UNBLOCKED client unblocked via CLIENT UNBLOCK\r\n";
         for (reason, reply) in [("", ":0\r\n"), (" ERROR", error)] {
             client.send(b"WAIT 1 0\r\nPING\r\n").await;
-            until_held(&gateway, Hold::Later, 1).await;
+            until_held(&gateway, ParkReason::AsyncCommand, 1).await;
             other.assert_reply(&format!("CLIENT UNBLOCK 2{reason}"), ":1\r\n").await;
             client.expect(reply).await;
             client.expect("+PONG\r\n").await;
@@ -244,7 +244,7 @@ fn client_unblock_ends_a_wait() {
 }
 
 #[test]
-fn those_whose_slot_moves_are_told_where_it_went() {
+fn blocked_client_is_redirected_when_slot_migrates() {
     with_node(&[], async |gateway| {
         // foo is in slot 12182, bar in 5061.
         let (mut moves, mut stays) =
@@ -261,7 +261,7 @@ fn those_whose_slot_moves_are_told_where_it_went() {
 }
 
 #[test]
-fn workers_share_a_queue_and_nothing_is_lost_or_doubled() {
+fn workers_receive_each_job_exactly_once() {
     const WORKERS: usize = 10;
     const JOBS: usize = 300;
     with_node(&[], async |gateway| {
@@ -308,10 +308,10 @@ fn workers_share_a_queue_and_nothing_is_lost_or_doubled() {
 }
 
 #[test]
-fn a_replay_of_the_log_pops_what_was_popped() {
+fn log_replay_reproduces_blocking_pops() {
     run(async {
-        let world = test_env();
-        let running = start(&world, &[]).await;
+        let env = test_env();
+        let running = start(&env, &[]).await;
         let mut waiting = Client::connect(&running.gateway).await;
         waiting.send(b"BLPOP l 0\r\n").await;
         until_blocked(&running.gateway, 1).await;
@@ -324,7 +324,7 @@ fn a_replay_of_the_log_pops_what_was_popped() {
         running.task.await.expect("no panic");
         assert_eq!(Rc::strong_count(&running.gateway), 1, "a stopped node leaked a gateway reference");
 
-        let running = start(&world, &[]).await;
+        let running = start(&env, &[]).await;
         let mut client = Client::connect(&running.gateway).await;
         client.assert_reply("LRANGE l 0 -1", "*2\r\n$1\r\nb\r\n$1\r\nc\r\n").await;
         running.gateway.stop(Exit::Shutdown);
@@ -333,7 +333,7 @@ fn a_replay_of_the_log_pops_what_was_popped() {
 }
 
 #[test]
-fn a_push_that_fails_leaves_everybody_waiting() {
+fn failed_push_leaves_clients_blocked() {
     with_node(&[], async |gateway| {
         let mut client = Client::connect(&gateway).await;
         client.send(b"BLPOP l 30\r\n").await;
@@ -351,7 +351,7 @@ fn a_push_that_fails_leaves_everybody_waiting() {
 }
 
 #[test]
-fn waiters_for_another_type_are_passed_over() {
+fn clients_blocked_on_other_type_are_skipped() {
     with_node(&[], async |gateway| {
         let (mut sorted, mut list) =
             (Client::connect(&gateway).await, Client::connect(&gateway).await);
@@ -377,7 +377,7 @@ fn waiters_for_another_type_are_passed_over() {
 }
 
 #[test]
-fn several_elements_are_moved_when_there_are_enough() {
+fn blmovem_waits_for_enough_elements() {
     with_node(&[], async |gateway| {
         let (mut some, mut all) =
             (Client::connect(&gateway).await, Client::connect(&gateway).await);

@@ -22,7 +22,7 @@ fn entries(key: &str, entries: &[(&str, &str)]) -> String {
 }
 
 /// Connects a client, sends `line` and waits until `count` clients are blocked.
-async fn waiter(gateway: &Gateway, line: &str, count: usize) -> Client {
+async fn blocked_client(gateway: &Gateway, line: &str, count: usize) -> Client {
     let mut client = Client::connect(gateway).await;
     client.send(format!("{line}\r\n").as_bytes()).await;
     until_blocked(gateway, count).await;
@@ -35,7 +35,7 @@ const NO_GROUP: &str =
 const WRONG_TYPE: &str = "-WRONGTYPE Operation against a key holding the wrong kind of value\r\n";
 
 #[test]
-fn what_is_there_is_read_at_once() {
+fn blocking_read_returns_available_entries_immediately() {
     with_node(&[], async |gateway| {
         let mut client = Client::connect(&gateway).await;
         client.assert_reply("XADD s 1-1 f a", "$3\r\n1-1\r\n").await;
@@ -55,7 +55,7 @@ fn what_is_there_is_read_at_once() {
 }
 
 #[test]
-fn timeouts_and_their_errors_are_those_of_redis() {
+fn timeouts_and_errors_match_redis() {
     with_node(&[], async |gateway| {
         let mut client = Client::connect(&gateway).await;
         client.assert_reply("XGROUP CREATE s g $ MKSTREAM", OK).await;
@@ -89,17 +89,17 @@ fn timeouts_and_their_errors_are_those_of_redis() {
 }
 
 #[test]
-fn one_entry_serves_all_who_read_and_one_consumer_of_each_group() {
+fn entry_reaches_all_readers_and_one_consumer_per_group() {
     with_node(&[], async |gateway| {
         let mut adder = Client::connect(&gateway).await;
         adder.send(b"XADD s 1-0 f old\r\nXGROUP CREATE s g $\r\nXGROUP CREATE s h $\r\n").await;
         adder.expect("$3\r\n1-0\r\n+OK\r\n+OK\r\n").await;
         let mut one =
-            waiter(&gateway, "XREADGROUP GROUP g one BLOCK 0 STREAMS s >\r\nPING", 1).await;
-        let mut reader = waiter(&gateway, "XREAD BLOCK 0 STREAMS s $\r\nPING", 2).await;
-        let mut two = waiter(&gateway, "XREADGROUP GROUP g two BLOCK 0 STREAMS s >", 3).await;
-        let mut other = waiter(&gateway, "XREADGROUP GROUP h one BLOCK 0 STREAMS s >", 4).await;
-        let mut late = waiter(&gateway, "XREAD BLOCK 0 STREAMS s 7-0", 5).await;
+            blocked_client(&gateway, "XREADGROUP GROUP g one BLOCK 0 STREAMS s >\r\nPING", 1).await;
+        let mut reader = blocked_client(&gateway, "XREAD BLOCK 0 STREAMS s $\r\nPING", 2).await;
+        let mut two = blocked_client(&gateway, "XREADGROUP GROUP g two BLOCK 0 STREAMS s >", 3).await;
+        let mut other = blocked_client(&gateway, "XREADGROUP GROUP h one BLOCK 0 STREAMS s >", 4).await;
+        let mut late = blocked_client(&gateway, "XREAD BLOCK 0 STREAMS s 7-0", 5).await;
         let before = gateway.shard.counts.entries_proposed.get();
         adder.assert_reply("XADD s 2-0 f new", "$3\r\n2-0\r\n").await;
         let new = entries("s", &[("2-0", "new")]);
@@ -123,16 +123,16 @@ fn one_entry_serves_all_who_read_and_one_consumer_of_each_group() {
 }
 
 #[test]
-fn several_entries_at_once_serve_several_consumers_in_their_order() {
+fn multiple_entries_serve_consumers_in_fifo_order() {
     with_node(&[], async |gateway| {
         let mut adder = Client::connect(&gateway).await;
         adder.assert_reply("XGROUP CREATE s g $ MKSTREAM", OK).await;
         let mut clients = Vec::new();
         for at in 1..=4 {
             let line = format!("XREADGROUP GROUP g c{at} COUNT 1 BLOCK 0 STREAMS s >");
-            clients.push(waiter(&gateway, &line, at).await);
+            clients.push(blocked_client(&gateway, &line, at).await);
         }
-        let mut greedy = waiter(&gateway, "XREAD BLOCK 0 STREAMS s 0", 5).await;
+        let mut greedy = blocked_client(&gateway, "XREAD BLOCK 0 STREAMS s 0", 5).await;
         adder
             .send(b"MULTI\r\nXADD s 1-0 f a\r\nXADD s 2-0 f b\r\nXADD s 3-0 f c\r\nEXEC\r\n")
             .await;
@@ -143,7 +143,7 @@ fn several_entries_at_once_serve_several_consumers_in_their_order() {
         greedy.expect(&entries("s", &[("1-0", "a"), ("2-0", "b"), ("3-0", "c")])).await;
         until_blocked(&gateway, 1).await;
         // Blocked clients are served right after the XADD, before the pipelined DEL.
-        let mut reader = waiter(&gateway, "XREAD BLOCK 0 STREAMS s $", 2).await;
+        let mut reader = blocked_client(&gateway, "XREAD BLOCK 0 STREAMS s $", 2).await;
         adder.send(b"XADD s 4-0 f d\r\nDEL s\r\n").await;
         reader.expect(&entries("s", &[("4-0", "d")])).await;
         clients[3].expect(&entries("s", &[("4-0", "d")])).await;
@@ -151,7 +151,7 @@ fn several_entries_at_once_serve_several_consumers_in_their_order() {
 }
 
 #[test]
-fn the_last_id_is_that_of_the_moment() {
+fn dollar_id_is_resolved_when_client_blocks() {
     with_node(&[], async |gateway| {
         let mut adder = Client::connect(&gateway).await;
         let mut client = Client::connect(&gateway).await;
@@ -169,9 +169,9 @@ fn the_last_id_is_that_of_the_moment() {
 }
 
 #[test]
-fn of_several_streams_all_that_is_new_is_read() {
+fn blocked_read_returns_new_entries_of_all_streams() {
     with_node(&[], async |gateway| {
-        let mut client = waiter(&gateway, "HELLO 3\r\nXREAD BLOCK 0 STREAMS a b c 0 0 0", 1).await;
+        let mut client = blocked_client(&gateway, "HELLO 3\r\nXREAD BLOCK 0 STREAMS a b c 0 0 0", 1).await;
         while client.read_line().await != "*0" {}
         let mut adder = Client::connect(&gateway).await;
         adder.send(b"MULTI\r\nXADD c 1-0 f v\r\nXADD a 2-0 f v\r\nEXEC\r\n").await;
@@ -181,7 +181,7 @@ fn of_several_streams_all_that_is_new_is_read() {
 }
 
 #[test]
-fn whatever_makes_a_stream_appear_serves_those_who_wait_for_it() {
+fn any_command_that_creates_stream_unblocks_readers() {
     let there = entries("s", &[("1-0", "v")]);
     let table = [
         "XADD o 1-0 f v\r\nRENAME o s",
@@ -196,8 +196,8 @@ fn whatever_makes_a_stream_appear_serves_those_who_wait_for_it() {
         for lines in table {
             let mut other = Client::connect(&gateway).await;
             other.assert_reply("FLUSHALL", OK).await;
-            let mut client = waiter(&gateway, "XREAD BLOCK 0 STREAMS s 0", 1).await;
-            let mut second = waiter(&gateway, "XREAD BLOCK 0 STREAMS s 0", 2).await;
+            let mut client = blocked_client(&gateway, "XREAD BLOCK 0 STREAMS s 0", 1).await;
+            let mut second = blocked_client(&gateway, "XREAD BLOCK 0 STREAMS s 0", 2).await;
             other.send(format!("{lines}\r\n").as_bytes()).await;
             client.expect(&there).await;
             second.expect(&there).await;
@@ -206,7 +206,7 @@ fn whatever_makes_a_stream_appear_serves_those_who_wait_for_it() {
 }
 
 #[test]
-fn consumers_are_told_that_their_group_is_gone() {
+fn consumers_get_error_when_group_disappears() {
     let table = [
         ("XGROUP DESTROY s g", NO_GROUP),
         ("DEL s", NO_GROUP),
@@ -225,8 +225,8 @@ fn consumers_are_told_that_their_group_is_gone() {
             other.send(b"FLUSHALL\r\nXGROUP CREATE s g $ MKSTREAM\r\n").await;
             other.expect("+OK\r\n+OK\r\n").await;
             let line = "XREADGROUP GROUP g c BLOCK 0 STREAMS s >";
-            let mut one = waiter(&gateway, line, 1).await;
-            let mut two = waiter(&gateway, line, 2).await;
+            let mut one = blocked_client(&gateway, line, 1).await;
+            let mut two = blocked_client(&gateway, line, 2).await;
             other.send(format!("{lines}\r\n").as_bytes()).await;
             one.expect(expected).await;
             two.expect(expected).await;
@@ -234,22 +234,22 @@ fn consumers_are_told_that_their_group_is_gone() {
         // Plain XREAD clients stay blocked.
         let mut other = Client::connect(&gateway).await;
         other.send(b"FLUSHALL\r\nXADD s 1-0 f v\r\n").await;
-        let mut reader = waiter(&gateway, "XREAD BLOCK 0 STREAMS s $", 1).await;
+        let mut reader = blocked_client(&gateway, "XREAD BLOCK 0 STREAMS s $", 1).await;
         other.send(b"DEL s\r\nSET s x\r\nXADD s * f v\r\nDEL s\r\nXADD s 2-0 f v\r\n").await;
         reader.expect(&entries("s", &[("2-0", "v")])).await;
     });
 }
 
 #[test]
-fn what_does_not_concern_them_makes_no_entries() {
+fn unrelated_writes_propose_no_wakeup_entries() {
     with_node(&[], async |gateway| {
-        let mut popper = waiter(&gateway, "BLPOP s 0", 1).await;
+        let mut popper = blocked_client(&gateway, "BLPOP s 0", 1).await;
         let mut other = Client::connect(&gateway).await;
         other.send(b"XADD s 1-0 f v\r\nXGROUP CREATE s g 0\r\nXGROUP CREATE s h 0\r\n").await;
         other.send(b"XREADGROUP GROUP g c COUNT 9 STREAMS s >\r\nECHO ready\r\n").await;
         while other.read_line().await != "ready" {}
-        let consumer = waiter(&gateway, "XREADGROUP GROUP g c BLOCK 0 STREAMS s >", 2).await;
-        let reader = waiter(&gateway, "XREAD BLOCK 0 STREAMS s $", 3).await;
+        let consumer = blocked_client(&gateway, "XREADGROUP GROUP g c BLOCK 0 STREAMS s >", 2).await;
+        let reader = blocked_client(&gateway, "XREAD BLOCK 0 STREAMS s $", 3).await;
         let before = gateway.shard.counts.entries_proposed.get();
         other.assert_reply("XACK s g 1-0", ":1\r\n").await;
         other.assert_reply("XREADGROUP GROUP h c STREAMS s >", &entries("s", &[("1-0", "v")])).await;
@@ -265,16 +265,16 @@ fn what_does_not_concern_them_makes_no_entries() {
 }
 
 #[test]
-fn nothing_is_delivered_to_a_client_that_is_gone() {
+fn disconnected_client_receives_no_entries() {
     with_node(&[], async |gateway| {
         let mut adder = Client::connect(&gateway).await;
         adder.assert_reply("XGROUP CREATE s g $ MKSTREAM", OK).await;
         let line = "XREADGROUP GROUP g gone BLOCK 0 STREAMS s >";
-        drop(waiter(&gateway, line, 1).await);
+        drop(blocked_client(&gateway, line, 1).await);
         until_blocked(&gateway, 0).await;
-        let killed = waiter(&gateway, line, 1).await;
-        let unblocked = waiter(&gateway, line, 2).await;
-        let read = waiter(&gateway, "XREAD BLOCK 0 STREAMS s $", 3).await;
+        let killed = blocked_client(&gateway, line, 1).await;
+        let unblocked = blocked_client(&gateway, line, 2).await;
+        let read = blocked_client(&gateway, "XREAD BLOCK 0 STREAMS s $", 3).await;
         adder.send(b"CLIENT KILL ID 3\r\nCLIENT UNBLOCK 4 ERROR\r\nCLIENT UNBLOCK 5\r\n").await;
         adder.send(b"XADD s 1-0 f v\r\nXPENDING s g\r\n").await;
         adder.expect(":1\r\n:1\r\n:1\r\n$3\r\n1-0\r\n*4\r\n:0\r\n$-1\r\n$-1\r\n*-1\r\n").await;
@@ -289,7 +289,7 @@ fn nothing_is_delivered_to_a_client_that_is_gone() {
 }
 
 #[test]
-fn neither_in_a_transaction_nor_in_a_script_does_anybody_wait() {
+fn reads_do_not_block_in_transaction_or_script() {
     with_node(&[], async |gateway| {
         let mut client = Client::connect(&gateway).await;
         client.assert_reply("XGROUP CREATE s g $ MKSTREAM", OK).await;
@@ -302,13 +302,13 @@ fn neither_in_a_transaction_nor_in_a_script_does_anybody_wait() {
             let (queued, nothing) = ("+QUEUED\r\n".repeat(count), "*-1\r\n".repeat(count));
             client.expect(&format!("+OK\r\n{queued}*{count}\r\n{nothing}")).await;
         }
-        for (name, words) in
+        for (name, args) in
             [("xread", "'STREAMS','s','$'"), ("xreadgroup", "'GROUP','g','c','STREAMS','s','>'")]
         {
-            let blocking = words.replace("'STREAMS'", "'BLOCK','1','STREAMS'");
-            for words in [words, &blocking] {
+            let blocking = args.replace("'STREAMS'", "'BLOCK','1','STREAMS'");
+            for args in [args, &blocking] {
                 client
-                    .assert_reply(&format!("EVAL \"return redis.call('{name}',{words})\" 1 s"), "$-1\r\n")
+                    .assert_reply(&format!("EVAL \"return redis.call('{name}',{args})\" 1 s"), "$-1\r\n")
                     .await;
             }
         }
@@ -316,14 +316,14 @@ fn neither_in_a_transaction_nor_in_a_script_does_anybody_wait() {
 }
 
 #[test]
-fn those_whose_slot_moves_are_told_where_it_went() {
+fn blocked_client_is_redirected_when_slot_migrates() {
     with_node(&[], async |gateway| {
         // foo is in slot 12182, bar in 5061.
         let mut other = Client::connect(&gateway).await;
         other.assert_reply("XGROUP CREATE foo g $ MKSTREAM", OK).await;
-        let mut reader = waiter(&gateway, "XREAD BLOCK 0 STREAMS foo $", 1).await;
-        let mut consumer = waiter(&gateway, "XREADGROUP GROUP g c BLOCK 0 STREAMS foo >", 2).await;
-        let mut stays = waiter(&gateway, "XREAD BLOCK 0 STREAMS bar $", 3).await;
+        let mut reader = blocked_client(&gateway, "XREAD BLOCK 0 STREAMS foo $", 1).await;
+        let mut consumer = blocked_client(&gateway, "XREADGROUP GROUP g c BLOCK 0 STREAMS foo >", 2).await;
+        let mut stays = blocked_client(&gateway, "XREAD BLOCK 0 STREAMS bar $", 3).await;
         gateway.set_routes(Rc::new(SplitRoutes(8192)));
         reader.expect("-MOVED 12182 10.0.0.9:7009\r\n").await;
         consumer.expect("-MOVED 12182 10.0.0.9:7009\r\n").await;
@@ -335,7 +335,7 @@ fn those_whose_slot_moves_are_told_where_it_went() {
 }
 
 #[test]
-fn consumers_share_a_stream_and_nothing_is_lost_or_doubled() {
+fn consumers_receive_each_entry_exactly_once() {
     const CONSUMERS: usize = 10;
     const ENTRIES: usize = 300;
     with_node(&[], async |gateway| {
@@ -385,22 +385,22 @@ fn consumers_share_a_stream_and_nothing_is_lost_or_doubled() {
 }
 
 #[test]
-fn a_replay_of_the_log_delivers_what_was_delivered() {
+fn log_replay_reproduces_group_deliveries() {
     run(async {
-        let world = test_env();
-        let running = start(&world, &[]).await;
+        let env = test_env();
+        let running = start(&env, &[]).await;
         let mut client = Client::connect(&running.gateway).await;
         client.assert_reply("XGROUP CREATE s g $ MKSTREAM", OK).await;
         let line = "XREADGROUP GROUP g c BLOCK 0 STREAMS s >";
-        let mut waiting = waiter(&running.gateway, line, 1).await;
+        let mut waiting = blocked_client(&running.gateway, line, 1).await;
         client.assert_reply("XADD s 1-0 f v", "$3\r\n1-0\r\n").await;
         waiting.expect(&entries("s", &[("1-0", "v")])).await;
-        let _left_alone = waiter(&running.gateway, line, 1).await;
+        let _left_alone = blocked_client(&running.gateway, line, 1).await;
         running.gateway.stop(Exit::Restart);
         running.task.await.expect("no panic");
         assert_eq!(Rc::strong_count(&running.gateway), 1, "a stopped node leaked a gateway reference");
 
-        let running = start(&world, &[]).await;
+        let running = start(&env, &[]).await;
         let mut client = Client::connect(&running.gateway).await;
         let pending = "*4\r\n:1\r\n$3\r\n1-0\r\n$3\r\n1-0\r\n*1\r\n*2\r\n$1\r\nc\r\n$1\r\n1\r\n";
         client.assert_reply("XPENDING s g", pending).await;

@@ -7,7 +7,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use quoris_consensus::{Proposal, Stamp};
-use quoris_engine::version::FEED;
+use quoris_engine::version::REPLICATION_STREAM;
 use quoris_gateway::Gateway;
 use quoris_server::SystemClock;
 use quoris_world::{Clock, Exit};
@@ -17,9 +17,9 @@ use crate::support::{Client, run, start, with_node, test_env};
 const HOUR_MS: i64 = 3_600_000;
 
 /// The system clock plus an adjustable offset in milliseconds.
-struct Jumping(Cell<i64>);
+struct OffsetClock(Cell<i64>);
 
-impl Clock for Jumping {
+impl Clock for OffsetClock {
     fn unix_ms(&self) -> u64 {
         SystemClock.unix_ms().saturating_add_signed(self.0.get())
     }
@@ -30,7 +30,7 @@ impl Clock for Jumping {
 }
 
 /// Waits until the node's cached time reflects the offset.
-async fn until_noticed(gateway: &Gateway, clock: &Jumping) {
+async fn wait_for_clock_sync(gateway: &Gateway, clock: &OffsetClock) {
     let is_near =
         || gateway.shard.unix_ms(tokio::time::Instant::now()).abs_diff(clock.unix_ms()) < 1000;
     while !is_near() {
@@ -39,20 +39,20 @@ async fn until_noticed(gateway: &Gateway, clock: &Jumping) {
 }
 
 #[test]
-fn keys_expire_although_the_clock_was_put_back() {
+fn keys_expire_after_clock_jumps_back() {
     run(async {
-        let clock = Rc::new(Jumping(Cell::new(0)));
-        let world = quoris_world::World { clock: clock.clone(), ..test_env() };
-        let running = start(&world, &[]).await;
+        let clock = Rc::new(OffsetClock(Cell::new(0)));
+        let env = quoris_world::Env { clock: clock.clone(), ..test_env() };
+        let running = start(&env, &[]).await;
         let gateway = Rc::clone(&running.gateway);
         let mut client = Client::connect(&gateway).await;
         client.assert_reply("SET old 1 EX 60", "+OK\r\n").await;
         clock.0.set(HOUR_MS);
-        until_noticed(&gateway, &clock).await;
+        wait_for_clock_sync(&gateway, &clock).await;
         client.assert_reply("GET old", "$-1\r\n").await;
         client.assert_reply("SET new 1 PX 50", "+OK\r\n").await;
         clock.0.set(0);
-        until_noticed(&gateway, &clock).await;
+        wait_for_clock_sync(&gateway, &clock).await;
         // A key written while the clock was ahead still expires, even without further writes.
         while !gateway.shard.engine.borrow().keyspace().database(0).is_empty() {
             tokio::time::sleep(Duration::from_millis(1)).await;
@@ -70,10 +70,10 @@ fn keys_expire_although_the_clock_was_put_back() {
 }
 
 /// Proposes an entry as a newer release would, and asserts that the node stops with an explanation.
-fn ends_after(engine_version: u32, payload: &'static [u8]) {
+fn assert_entry_stops_node(engine_version: u32, payload: &'static [u8]) {
     run(async {
-        let world = test_env();
-        let running = start(&world, &[]).await;
+        let env = test_env();
+        let running = start(&env, &[]).await;
         let gateway = Rc::clone(&running.gateway);
         Client::connect(&gateway).await.assert_reply("SET a 1", "+OK\r\n").await;
         let stamp = Stamp { now_ms: SystemClock.unix_ms(), seed: 1, engine_version };
@@ -88,17 +88,17 @@ fn ends_after(engine_version: u32, payload: &'static [u8]) {
 }
 
 #[test]
-fn a_node_stops_before_an_entry_of_a_newer_release() {
-    ends_after(u32::MAX, b"*3\r\n$3\r\nSET\r\n$1\r\na\r\n$1\r\n2\r\n");
-    ends_after(1, b"*2\r\n$9\r\nQUORISATE\r\n$1\r\na\r\n");
+fn node_stops_at_entry_from_newer_release() {
+    assert_entry_stops_node(u32::MAX, b"*3\r\n$3\r\nSET\r\n$1\r\na\r\n$1\r\n2\r\n");
+    assert_entry_stops_node(1, b"*2\r\n$9\r\nQUORISATE\r\n$1\r\na\r\n");
 }
 
 /// A Redis replica logs the error and retries every second.
 #[test]
-fn a_replica_is_told_to_wait_for_the_last_node() {
+fn psync_is_rejected_until_all_nodes_are_upgraded() {
     run(async {
-        let world = quoris_world::World { engine_version: FEED - 1, ..test_env() };
-        let running = start(&world, &[]).await;
+        let env = quoris_world::Env { engine_version: REPLICATION_STREAM - 1, ..test_env() };
+        let running = start(&env, &[]).await;
         let mut client = Client::connect(&running.gateway).await;
         client.send(b"PSYNC ? -1\r\n").await;
         let reply = client.read_line().await;
@@ -109,7 +109,7 @@ fn a_replica_is_told_to_wait_for_the_last_node() {
 }
 
 #[test]
-fn a_large_value_is_taken_and_given_back() {
+fn large_value_round_trips() {
     with_node(&[], |gateway| async move {
         let mut client = Client::connect(&gateway).await;
         let value = "0123456789abcdef".repeat(3 << 16);

@@ -5,7 +5,7 @@ mod support;
 use support::{Client, with_node};
 
 #[test]
-fn commands_of_a_connection_take_effect_in_the_order_sent() {
+fn commands_take_effect_in_order() {
     with_node(&[], async |gateway| {
         let mut client = Client::connect(&gateway).await;
         client.send(b"SET a 1\r\nGET a\r\nSET a 2\r\nPING\r\nGET a\r\nNOSUCH\r\nGET a\r\n").await;
@@ -16,7 +16,7 @@ fn commands_of_a_connection_take_effect_in_the_order_sent() {
 }
 
 #[test]
-fn a_request_is_checked_in_the_order_of_redis() {
+fn validation_order_matches_redis() {
     with_node(&["--requirepass", "secret"], async |gateway| {
         let mut client = Client::connect(&gateway).await;
         let unknown = "-ERR unknown command 'foo', with args beginning with: 'a' 'b' \r\n";
@@ -32,7 +32,7 @@ fn a_request_is_checked_in_the_order_of_redis() {
 }
 
 #[test]
-fn a_pipeline_may_authenticate_itself_before_a_long_request() {
+fn pipelined_auth_lifts_unauthenticated_size_limit() {
     with_node(&["--requirepass", "secret"], async |gateway| {
         let mut client = Client::connect(&gateway).await;
         let pairs = ["a", "b", "c", "d", "e", "f", "g", "h"];
@@ -46,17 +46,17 @@ fn a_pipeline_may_authenticate_itself_before_a_long_request() {
 }
 
 #[test]
-fn what_breaks_the_protocol_is_answered_and_closed() {
+fn protocol_error_closes_connection() {
     with_node(&[], async |gateway| {
         let mut client = Client::connect(&gateway).await;
         client.send(b"SET a 1\r\n*1\r\n!3\r\n").await;
-        let said = client.read_to_end().await;
-        assert_eq!(said, "+OK\r\n-ERR Protocol error: expected '$', got '!'\r\n");
+        let output = client.read_to_end().await;
+        assert_eq!(output, "+OK\r\n-ERR Protocol error: expected '$', got '!'\r\n");
     });
 }
 
 #[test]
-fn a_client_that_stops_sending_still_gets_its_replies() {
+fn half_closed_client_receives_replies() {
     with_node(&[], async |gateway| {
         let mut client = Client::connect(&gateway).await;
         client.send(b"SET a 1\r\nGET a\r\n").await;
@@ -66,7 +66,7 @@ fn a_client_that_stops_sending_still_gets_its_replies() {
 }
 
 #[test]
-fn quit_answers_what_came_before_it_and_nothing_after() {
+fn quit_discards_later_commands() {
     with_node(&[], async |gateway| {
         let mut client = Client::connect(&gateway).await;
         client.send(b"SET a 1\r\nQUIT\r\nGET a\r\n").await;
@@ -75,7 +75,7 @@ fn quit_answers_what_came_before_it_and_nothing_after() {
 }
 
 #[test]
-fn one_client_too_many_is_told_so() {
+fn maxclients_rejects_extra_connection() {
     with_node(&["--maxclients", "1"], async |gateway| {
         let mut first = Client::connect(&gateway).await;
         first.assert_reply("PING", "+PONG\r\n").await;
@@ -86,7 +86,7 @@ fn one_client_too_many_is_told_so() {
 }
 
 #[test]
-fn without_a_password_strangers_are_sent_away() {
+fn protected_mode_rejects_remote_clients() {
     with_node(&["--bind", "0.0.0.0"], async |gateway| {
         // A non-loopback source address counts as remote. Connecting a UDP socket finds one without
         // sending anything.
@@ -101,8 +101,8 @@ fn without_a_password_strangers_are_sent_away() {
             let stream = tokio::net::TcpStream::connect((address, port)).await;
             Client::from_stream(stream.expect("the node listens"))
         };
-        let told = connect().await.read_to_end().await;
-        assert!(told.starts_with("-DENIED "), "{told}");
+        let reported = connect().await.read_to_end().await;
+        assert!(reported.starts_with("-DENIED "), "{reported}");
         let mut local = Client::connect(&gateway).await;
         local.assert_reply("CONFIG SET requirepass secret", "+OK\r\n").await;
         connect().await.assert_reply("AUTH secret", "+OK\r\n").await;
@@ -110,7 +110,7 @@ fn without_a_password_strangers_are_sent_away() {
 }
 
 #[test]
-fn databases_are_selected_per_connection_and_in_the_log() {
+fn select_applies_per_connection() {
     with_node(&[], async |gateway| {
         let mut client = Client::connect(&gateway).await;
         client.send(b"SET a 0\r\nSELECT 3\r\nSET a 3\r\nGET a\r\nSELECT 0\r\nGET a\r\n").await;
@@ -122,7 +122,7 @@ fn databases_are_selected_per_connection_and_in_the_log() {
 }
 
 #[test]
-fn hello_changes_the_protocol_at_once() {
+fn hello_switches_protocol_immediately() {
     with_node(&[], async |gateway| {
         let mut client = Client::connect(&gateway).await;
         client.assert_reply("HELLO 4", "-NOPROTO unsupported protocol version\r\n").await;
@@ -140,7 +140,7 @@ fn hello_changes_the_protocol_at_once() {
 }
 
 #[test]
-fn a_command_that_answers_later_holds_back_the_next() {
+fn deferred_reply_delays_following_commands() {
     with_node(&[], async |gateway| {
         let mut client = Client::connect(&gateway).await;
         client.send(b"SET a 1\r\nWAIT 1 20\r\nGET a\r\n").await;
@@ -151,7 +151,7 @@ fn a_command_that_answers_later_holds_back_the_next() {
 }
 
 #[test]
-fn commands_are_counted_under_their_names() {
+fn command_and_error_stats_are_counted() {
     with_node(&[], async |gateway| {
         let mut client = Client::connect(&gateway).await;
         client.send(b"SET a 1\r\nGET a\r\nGET a\r\nGET\r\nINCR a\r\nLPUSH a x\r\n").await;

@@ -5,7 +5,7 @@ mod support;
 use support::{Client, with_node};
 
 #[test]
-fn keys_are_told_with_what_they_cost() {
+fn reports_keys_by_network_bytes() {
     with_node(&[], async |gateway| {
         let mut client = Client::connect(&gateway).await;
         client.assert_reply("SET before 1", "+OK\r\n").await;
@@ -44,7 +44,7 @@ fn keys_are_told_with_what_they_cost() {
 }
 
 #[test]
-fn wrong_words_are_refused_as_in_redis() {
+fn invalid_arguments_match_redis_errors() {
     with_node(&[], async |gateway| {
         let mut client = Client::connect(&gateway).await;
         for (request, expected) in [

@@ -105,11 +105,11 @@ impl DiskFile for SlowFile {
 }
 
 #[test]
-fn clients_are_told_that_a_large_snapshot_is_being_read() {
+fn clients_get_loading_error_during_snapshot_load() {
     run(async {
         const BYTES: usize = 17 << 20;
-        let mut world = test_env();
-        let running = start(&world, &[]).await;
+        let mut env = test_env();
+        let running = start(&env, &[]).await;
         let mut client = Client::connect(&running.gateway).await;
         client.send(format!("*3\r\n$3\r\nSET\r\n$3\r\nbig\r\n${BYTES}\r\n").as_bytes()).await;
         client.send(&vec![b'x'; BYTES]).await;
@@ -120,12 +120,12 @@ fn clients_are_told_that_a_large_snapshot_is_being_read() {
         drop(running.gateway);
 
         let gate = Arc::new(Gate::default());
-        world.disk = Arc::new(SlowDisk(world.disk, Arc::clone(&gate)));
-        world.offload = Offload::Threads;
+        env.disk = Arc::new(SlowDisk(env.disk, Arc::clone(&gate)));
+        env.offload = Offload::Threads;
         let port = free_port();
         let starting =
             tokio::task::spawn_local(
-                async move { start(&world, &["--port", &port.to_string()]).await },
+                async move { start(&env, &["--port", &port.to_string()]).await },
             );
         let mut client = Client::connect_when_ready(port).await;
         for refused in ["PING", "GET big", "SET a 1", "WATCH a", "FLUSHALL", "SAVE", "DBSIZE"] {

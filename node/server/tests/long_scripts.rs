@@ -15,32 +15,32 @@ const KILLED: &str = "-ERR Script killed by user with SCRIPT KILL... script: \
 const ENDLESS: &[u8] = b"EVAL_RO \"while true do end\" 0\r\n";
 const NOT_BUSY: &str = "-NOTBUSY No scripts in execution right now.\r\n";
 /// Other clients wait indefinitely instead of receiving `-BUSY`.
-const PATIENT: &[&str] = &["--busy-reply-threshold", "0"];
+const NEVER_BUSY: &[&str] = &["--busy-reply-threshold", "0"];
 /// Other clients receive `-BUSY` after 1 ms.
-const IMPATIENT: &[&str] = &["--busy-reply-threshold", "1"];
+const QUICKLY_BUSY: &[&str] = &["--busy-reply-threshold", "1"];
 
 /// Sends `script` on a new connection and waits until it is running.
-async fn endless(gateway: &Rc<Gateway>, script: &[u8]) -> Client {
+async fn start_script(gateway: &Rc<Gateway>, script: &[u8]) -> Client {
     let mut client = Client::connect(gateway).await;
     client.send(script).await;
-    running(gateway, true).await;
+    wait_for_script(gateway, true).await;
     client
 }
 
 /// Waits until `is_running_script` equals `expected`.
-async fn running(gateway: &Gateway, expected: bool) {
+async fn wait_for_script(gateway: &Gateway, expected: bool) {
     while gateway.is_running_script() != expected {
         tokio::task::yield_now().await;
     }
 }
 
 #[test]
-fn others_are_told_that_a_script_is_busy_until_it_is_killed() {
-    with_node(IMPATIENT, |gateway| async move {
+fn clients_get_busy_until_script_is_killed() {
+    with_node(QUICKLY_BUSY, |gateway| async move {
         let mut other = Client::connect(&gateway).await;
         other.assert_reply("SET a 1", "+OK\r\n").await;
         other.assert_reply("SCRIPT KILL", NOT_BUSY).await;
-        let mut client = endless(&gateway, ENDLESS).await;
+        let mut client = start_script(&gateway, ENDLESS).await;
         for line in ["GET a", "SET a 2", "PING", "EVAL_RO \"return 1\" 0", "SHUTDOWN"] {
             other.assert_reply(line, BUSY).await;
         }
@@ -59,11 +59,11 @@ fn others_are_told_that_a_script_is_busy_until_it_is_killed() {
 }
 
 #[test]
-fn until_it_is_busy_others_wait_for_their_turn() {
-    with_node(PATIENT, |gateway| async move {
+fn clients_wait_below_busy_threshold() {
+    with_node(NEVER_BUSY, |gateway| async move {
         let (mut writer, mut reader) =
             (Client::connect(&gateway).await, Client::connect(&gateway).await);
-        let mut client = endless(&gateway, ENDLESS).await;
+        let mut client = start_script(&gateway, ENDLESS).await;
         writer.send(b"SET a 1\r\nGET a\r\n").await;
         reader.send(b"MULTI\r\nECHO x\r\nEXEC\r\n").await;
         reader.expect("+OK\r\n").await;
@@ -76,8 +76,8 @@ fn until_it_is_busy_others_wait_for_their_turn() {
 }
 
 #[test]
-fn nothing_that_a_script_does_survives_that_it_is_killed() {
-    with_node(PATIENT, |gateway| async move {
+fn script_cannot_catch_kill() {
+    with_node(NEVER_BUSY, |gateway| async move {
         for script in [
             "while true do pcall(function() while true do end end) end",
             "while true do coroutine.wrap(function() while true do end end)() end",
@@ -87,7 +87,7 @@ fn nothing_that_a_script_does_survives_that_it_is_killed() {
             "xpcall(function() error('x') end, function() while true do end end)",
         ] {
             let request = format!("EVAL_RO \"{script}\" 0\r\n");
-            let mut client = endless(&gateway, request.as_bytes()).await;
+            let mut client = start_script(&gateway, request.as_bytes()).await;
             let mut killer = Client::connect(&gateway).await;
             killer.assert_reply("SCRIPT KILL", "+OK\r\n").await;
             let reply = client.read_line().await;
@@ -99,8 +99,8 @@ fn nothing_that_a_script_does_survives_that_it_is_killed() {
 }
 
 #[test]
-fn a_script_reads_one_state_however_long_it_takes() {
-    with_node(PATIENT, |gateway| async move {
+fn long_script_reads_consistent_state() {
+    with_node(NEVER_BUSY, |gateway| async move {
         let mut writer = Client::connect(&gateway).await;
         writer.assert_reply("SET n 0", "+OK\r\n").await;
         let script = "local n = redis.call('GET', 'n') \
@@ -110,7 +110,7 @@ fn a_script_reads_one_state_however_long_it_takes() {
         // Some writes are still being committed when the script starts.
         let increments = "INCR n\r\n".repeat(1000);
         writer.send(format!("SET short 1 PX 1\r\n{increments}").as_bytes()).await;
-        let mut client = endless(&gateway, request.as_bytes()).await;
+        let mut client = start_script(&gateway, request.as_bytes()).await;
         writer.send(b"GET n\r\n").await;
         let reply = client.read_line().await;
         assert_eq!(reply, "*2");
@@ -124,22 +124,22 @@ fn a_script_reads_one_state_however_long_it_takes() {
 }
 
 #[test]
-fn the_script_of_a_client_that_has_gone_is_ended() {
-    with_node(PATIENT, |gateway| async move {
-        let client = endless(&gateway, ENDLESS).await;
+fn disconnect_kills_running_script() {
+    with_node(NEVER_BUSY, |gateway| async move {
+        let client = start_script(&gateway, ENDLESS).await;
         let mut other = Client::connect(&gateway).await;
         other.send(b"SET a 1\r\n").await;
         drop(client);
         other.expect("+OK\r\n").await;
-        running(&gateway, false).await;
+        wait_for_script(&gateway, false).await;
     });
 }
 
 #[test]
-fn a_pipeline_goes_on_behind_a_script() {
-    with_node(PATIENT, |gateway| async move {
+fn pipeline_continues_after_killed_script() {
+    with_node(NEVER_BUSY, |gateway| async move {
         let pipeline = [&b"SET a 1\r\n"[..], ENDLESS, b"CLIENT REPLY SKIP\r\nPING\r\nGET a\r\n"];
-        let mut client = endless(&gateway, &pipeline.concat()).await;
+        let mut client = start_script(&gateway, &pipeline.concat()).await;
         client.expect("+OK\r\n").await;
         let mut killer = Client::connect(&gateway).await;
         killer.assert_reply("SCRIPT KILL", "+OK\r\n").await;
@@ -149,9 +149,9 @@ fn a_pipeline_goes_on_behind_a_script() {
 }
 
 #[test]
-fn a_node_stops_although_a_script_runs() {
-    with_node(PATIENT, |gateway| async move {
-        let client = endless(&gateway, ENDLESS).await;
+fn shutdown_nosave_interrupts_script() {
+    with_node(NEVER_BUSY, |gateway| async move {
+        let client = start_script(&gateway, ENDLESS).await;
         let mut other = Client::connect(&gateway).await;
         other.send(b"SHUTDOWN NOSAVE\r\n").await;
         assert_eq!(other.read_to_end().await, "");
@@ -160,27 +160,27 @@ fn a_node_stops_although_a_script_runs() {
 }
 
 #[test]
-fn a_script_inside_a_transaction_or_an_entry_has_a_budget() {
-    with_node(PATIENT, |gateway| async move {
+fn logged_and_queued_scripts_have_instruction_limit() {
+    with_node(NEVER_BUSY, |gateway| async move {
         let mut client = Client::connect(&gateway).await;
         client.assert_reply("CONFIG SET script-steps-max 1000000", "+OK\r\n").await;
-        let ended = "ERR The script ran for more than 1000000 instructions and was ended script: \
+        let result = "ERR The script ran for more than 1000000 instructions and was ended script: \
             694a5fe1ddb97a4c6a1bf299d9537c7d3d0f84e7";
-        client.assert_reply("EVAL \"while true do end\" 0", &format!("-{ended}\r\n")).await;
+        client.assert_reply("EVAL \"while true do end\" 0", &format!("-{result}\r\n")).await;
         client.send(b"MULTI\r\n").await;
         client.send(ENDLESS).await;
-        client.assert_reply("EXEC", &format!("+OK\r\n+QUEUED\r\n*1\r\n-{ended}\r\n")).await;
+        client.assert_reply("EXEC", &format!("+OK\r\n+QUEUED\r\n*1\r\n-{result}\r\n")).await;
     });
 }
 
 #[test]
-fn a_function_that_only_reads_can_be_watched_and_killed() {
-    with_node(IMPATIENT, |gateway| async move {
+fn read_only_function_can_be_inspected_and_killed() {
+    with_node(QUICKLY_BUSY, |gateway| async move {
         let mut other = Client::connect(&gateway).await;
         let library = "#!lua name=lib\\nredis.register_function{function_name='endless', \
             callback=function() while true do end end, flags={'no-writes'}}";
         other.assert_reply(&format!("FUNCTION LOAD \"{library}\""), "$3\r\nlib\r\n").await;
-        let mut client = endless(&gateway, b"FCALL_RO endless 0\r\n").await;
+        let mut client = start_script(&gateway, b"FCALL_RO endless 0\r\n").await;
         let busy = BUSY.replace("SCRIPT KILL", "FUNCTION KILL");
         other.assert_reply("FUNCTION LIST", &busy).await;
         other.assert_reply("SCRIPT KILL", &busy).await;
@@ -203,7 +203,7 @@ fn a_function_that_only_reads_can_be_watched_and_killed() {
         other
             .assert_reply("FUNCTION STATS", &format!("*4\r\n$14\r\nrunning_script\r\n$-1\r\n{engines}"))
             .await;
-        let mut eval = endless(&gateway, ENDLESS).await;
+        let mut eval = start_script(&gateway, ENDLESS).await;
         other.assert_reply("FUNCTION STATS", BUSY).await;
         other.assert_reply("FUNCTION KILL", BUSY).await;
         other.assert_reply("SCRIPT KILL", "+OK\r\n").await;
@@ -212,8 +212,8 @@ fn a_function_that_only_reads_can_be_watched_and_killed() {
 }
 
 #[test]
-fn what_states_that_it_never_writes_runs_as_a_read_whatever_it_is_called_with() {
-    with_node(PATIENT, |gateway| async move {
+fn no_writes_flag_makes_any_call_killable() {
+    with_node(NEVER_BUSY, |gateway| async move {
         let mut other = Client::connect(&gateway).await;
         let script = "#!lua flags=no-writes\\nif #ARGV == 0 then while true do end end \
             return redis.call('INCR', 'a')";
@@ -226,12 +226,12 @@ fn what_states_that_it_never_writes_runs_as_a_read_whatever_it_is_called_with() 
         other.assert_reply(&format!("EVAL \"{script}\" 0 x"), refused).await;
         other.assert_reply(&format!("SCRIPT EXISTS {sha}"), "*1\r\n:1\r\n").await;
         for call in [format!("EVAL \"{script}\" 0\r\n"), format!("EVALSHA {sha} 0\r\n")] {
-            let mut client = endless(&gateway, call.as_bytes()).await;
+            let mut client = start_script(&gateway, call.as_bytes()).await;
             other.assert_reply("SCRIPT KILL", "+OK\r\n").await;
             let reply = client.read_line().await;
             assert!(reply.starts_with("-ERR Script killed by user with SCRIPT KILL"), "{reply}");
         }
-        let mut client = endless(&gateway, b"FCALL endless 0\r\n").await;
+        let mut client = start_script(&gateway, b"FCALL endless 0\r\n").await;
         other.assert_reply("FUNCTION KILL", "+OK\r\n").await;
         let reply = client.read_line().await;
         assert!(reply.starts_with("-ERR Script killed by user with FUNCTION KILL"), "{reply}");

@@ -12,24 +12,24 @@ use support::{Client, with_node};
 const FULL: &str = "-OOM command not allowed when used memory > 'maxmemory'.\r\n";
 
 /// Reports the memory usage that the test sets.
-struct Told(Rc<Cell<u64>>);
+struct FixedUsage(Rc<Cell<u64>>);
 
-impl Process for Told {
+impl Process for FixedUsage {
     fn memory(&self) -> MemoryUse {
         MemoryUse { allocated: self.0.get(), ..MemoryUse::default() }
     }
 }
 
 /// Reports 50 bytes of memory per key.
-struct Counted(Weak<Gateway>);
+struct PerKeyUsage(Weak<Gateway>);
 
-impl Process for Counted {
+impl Process for PerKeyUsage {
     fn memory(&self) -> MemoryUse {
         let Some(gateway) = self.0.upgrade() else { return MemoryUse::default() };
         // The node subtracts log and client memory before comparing with the limit, so add them
         // here.
-        let passing = gateway.shard.log_memory_bytes() + gateway.sessions.bytes();
-        let allocated = gateway.shard.key_count() * 50 + passing;
+        let not_counted = gateway.shard.log_memory_bytes() + gateway.sessions.bytes();
+        let allocated = gateway.shard.key_count() * 50 + not_counted;
         MemoryUse { allocated: allocated as u64, ..MemoryUse::default() }
     }
 }
@@ -55,10 +55,10 @@ async fn until(client: &mut Client, request: &str, expected: &str) {
 }
 
 #[test]
-fn without_eviction_what_needs_memory_is_refused() {
+fn noeviction_rejects_writes_with_oom() {
     with_node(&["--maxmemory", "100mb"], async |gateway| {
         let used = Rc::new(Cell::new(0));
-        gateway.observe.set_process(Rc::new(Told(Rc::clone(&used))));
+        gateway.instruments.set_process(Rc::new(FixedUsage(Rc::clone(&used))));
         let mut client = Client::connect(&gateway).await;
         client.assert_reply("SET a 1", "+OK\r\n").await;
         client.assert_reply("MULTI", "+OK\r\n").await;
@@ -104,10 +104,10 @@ fn without_eviction_what_needs_memory_is_refused() {
 }
 
 #[test]
-fn keys_make_room_for_others() {
+fn allkeys_lru_evicts_keys() {
     let flags = ["--maxmemory", "5000", "--maxmemory-policy", "allkeys-lru"];
     with_node(&[&flags[..], &["--notify-keyspace-events", "Ee"]].concat(), async |gateway| {
-        gateway.observe.set_process(Rc::new(Counted(Rc::downgrade(&gateway))));
+        gateway.instruments.set_process(Rc::new(PerKeyUsage(Rc::downgrade(&gateway))));
         let mut listener = Client::connect(&gateway).await;
         listener
             .assert_reply(
@@ -127,10 +127,10 @@ fn keys_make_room_for_others() {
 }
 
 #[test]
-fn where_only_keys_that_expire_may_go_the_others_stay() {
+fn volatile_ttl_spares_persistent_keys() {
     let flags = ["--maxmemory", "2500", "--maxmemory-policy", "volatile-ttl"];
     with_node(&flags, async |gateway| {
-        gateway.observe.set_process(Rc::new(Counted(Rc::downgrade(&gateway))));
+        gateway.instruments.set_process(Rc::new(PerKeyUsage(Rc::downgrade(&gateway))));
         let mut client = Client::connect(&gateway).await;
         set(&mut client, (0..40).map(|n| format!("kept:{n} value"))).await;
         set(&mut client, (0..200).map(|n| format!("lent:{n} value EX {}", 1000 + n))).await;

@@ -4,27 +4,27 @@ mod support;
 
 use std::rc::Rc;
 
-use quoris_gateway::{Gateway, Hold, Session};
+use quoris_gateway::{Gateway, ParkReason, Session};
 use support::{Client, with_node};
 
 const OK: &str = "+OK\r\n";
 
 async fn until_held(gateway: &Gateway, count: usize) {
-    let is_held = |session: &Rc<Session>| session.hold() == Hold::Paused;
+    let is_held = |session: &Rc<Session>| session.park_reason() == ParkReason::Paused;
     while gateway.sessions.list().iter().filter(|session| is_held(session)).count() != count {
         tokio::task::yield_now().await;
     }
 }
 
 /// Sends `line` on a new connection, so that a suspended command does not delay the others.
-async fn say(gateway: &Gateway, line: &str) -> Client {
+async fn send_on_new_connection(gateway: &Gateway, line: &str) -> Client {
     let mut client = Client::connect(gateway).await;
     client.send(format!("{line}\r\n").as_bytes()).await;
     client
 }
 
 #[test]
-fn a_pause_of_writes_holds_what_changes_or_tells_others_something() {
+fn write_pause_suspends_writes_and_publishes() {
     with_node(&[], async |gateway| {
         let mut operator = Client::connect(&gateway).await;
         operator.assert_reply("CLIENT PAUSE 1000000 WRITE", OK).await;
@@ -37,7 +37,7 @@ fn a_pause_of_writes_holds_what_changes_or_tells_others_something() {
         ];
         let mut clients = Vec::new();
         for (count, (line, _)) in held.iter().enumerate() {
-            clients.push(say(&gateway, line).await);
+            clients.push(send_on_new_connection(&gateway, line).await);
             until_held(&gateway, count + 1).await;
         }
         for (line, reply) in [
@@ -47,7 +47,7 @@ fn a_pause_of_writes_holds_what_changes_or_tells_others_something() {
             ("EVAL_RO \"return 1\" 0", ":1\r\n"),
             ("CLIENT PAUSE 1 WRITE", OK),
         ] {
-            say(&gateway, line).await.expect(reply).await;
+            send_on_new_connection(&gateway, line).await.expect(reply).await;
         }
         operator.assert_reply("CLIENT UNPAUSE", OK).await;
         for (client, (_, reply)) in clients.iter_mut().zip(held) {
@@ -57,7 +57,7 @@ fn a_pause_of_writes_holds_what_changes_or_tells_others_something() {
 }
 
 #[test]
-fn a_script_that_does_not_write_may_be_queued_and_run_meanwhile() {
+fn no_writes_script_runs_during_write_pause() {
     with_node(&[], async |gateway| {
         let mut operator = Client::connect(&gateway).await;
         operator.assert_reply("CLIENT PAUSE 1000000 WRITE", OK).await;
@@ -73,11 +73,11 @@ fn a_script_that_does_not_write_may_be_queued_and_run_meanwhile() {
 }
 
 #[test]
-fn a_pause_of_everything_holds_another_pause() {
+fn pause_all_suspends_client_pause() {
     with_node(&[], async |gateway| {
         let mut operator = Client::connect(&gateway).await;
         operator.assert_reply("CLIENT PAUSE 100 ALL", OK).await;
-        let mut other = say(&gateway, "CLIENT PAUSE 1000000 WRITE").await;
+        let mut other = send_on_new_connection(&gateway, "CLIENT PAUSE 1000000 WRITE").await;
         until_held(&gateway, 1).await;
         other.expect(OK).await;
         // The second pause is now in effect, and it covers only writes.
@@ -87,11 +87,11 @@ fn a_pause_of_everything_holds_another_pause() {
 }
 
 #[test]
-fn those_who_are_held_count_as_blocked() {
+fn paused_clients_count_as_blocked() {
     with_node(&[], async |gateway| {
         let mut operator = Client::connect(&gateway).await;
         operator.assert_reply("CLIENT PAUSE 1000000 WRITE", OK).await;
-        let mut client = say(&gateway, "SET a 1").await;
+        let mut client = send_on_new_connection(&gateway, "SET a 1").await;
         until_held(&gateway, 1).await;
         operator.send(b"INFO clients\r\n").await;
         let info = operator.read_bulk().await;
@@ -105,7 +105,7 @@ fn those_who_are_held_count_as_blocked() {
 }
 
 #[test]
-fn nothing_expires_while_writes_are_held() {
+fn active_expiry_stops_during_write_pause() {
     with_node(&["--enable-debug-command", "yes", "--hz", "500"], async |gateway| {
         let mut operator = Client::connect(&gateway).await;
         operator.assert_reply("DEBUG SET-ACTIVE-EXPIRE 0", OK).await;

@@ -25,7 +25,7 @@ async fn idle(client: &mut Client) {
 }
 
 #[test]
-fn save_answers_when_the_snapshot_is_there() {
+fn save_replies_after_snapshot_is_written() {
     with_node(&[], async |gateway| {
         let mut client = Client::connect(&gateway).await;
         client.assert_reply("SET a 1", "+OK\r\n").await;
@@ -47,7 +47,7 @@ fn save_answers_when_the_snapshot_is_there() {
 }
 
 #[test]
-fn one_snapshot_is_taken_at_a_time() {
+fn only_one_snapshot_runs_at_a_time() {
     with_node(&[], async |gateway| {
         let mut client = Client::connect(&gateway).await;
         client.assert_reply("SET a 1", "+OK\r\n").await;
@@ -76,7 +76,7 @@ fn one_snapshot_is_taken_at_a_time() {
 }
 
 #[test]
-fn the_last_save_is_the_start_until_there_is_one() {
+fn lastsave_defaults_to_start_time() {
     with_node(&[], async |gateway| {
         let mut client = Client::connect(&gateway).await;
         let started = (gateway.shard.started_ms / 1000) as i64;
@@ -89,7 +89,7 @@ fn the_last_save_is_the_start_until_there_is_one() {
 }
 
 #[test]
-fn a_save_that_finds_the_disk_full_says_so_and_the_next_may_work() {
+fn save_reports_full_disk_and_recovers() {
     run(async {
         let disk = MemoryDisk::new();
         let running = start(&test_env_on(&disk), &[]).await;

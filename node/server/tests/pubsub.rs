@@ -7,25 +7,25 @@ use std::rc::Rc;
 use support::{SplitRoutes, Client, with_node};
 
 /// Encodes a RESP2 array. Elements that start with `:` are integers.
-fn array(words: &[&str]) -> String {
-    let words: String = words
+fn array(args: &[&str]) -> String {
+    let args: String = args
         .iter()
         .map(|word| match word.strip_prefix(':') {
             Some(number) => format!(":{number}\r\n"),
             None => format!("${}\r\n{word}\r\n", word.len()),
         })
         .collect();
-    let count = words.matches(['$', ':']).count();
-    format!("*{count}\r\n{words}")
+    let count = args.matches(['$', ':']).count();
+    format!("*{count}\r\n{args}")
 }
 
 /// Like [`array`], as a RESP3 push message.
-fn push(words: &[&str]) -> String {
-    array(words).replacen('*', ">", 1)
+fn push(args: &[&str]) -> String {
+    array(args).replacen('*', ">", 1)
 }
 
 #[test]
-fn messages_reach_channels_and_patterns_in_the_order_of_the_publisher() {
+fn messages_reach_channels_and_patterns_in_order() {
     with_node(&[], async |gateway| {
         let mut subscriber = Client::connect(&gateway).await;
         let mut publisher = Client::connect(&gateway).await;
@@ -54,7 +54,7 @@ fn messages_reach_channels_and_patterns_in_the_order_of_the_publisher() {
 }
 
 #[test]
-fn ends_of_subscriptions_are_confirmed_one_by_one() {
+fn unsubscribe_confirms_each_channel() {
     with_node(&[], async |gateway| {
         let mut client = Client::connect(&gateway).await;
         let none = "*3\r\n$11\r\nunsubscribe\r\n$-1\r\n:0\r\n";
@@ -76,7 +76,7 @@ fn ends_of_subscriptions_are_confirmed_one_by_one() {
 }
 
 #[test]
-fn a_subscriber_in_resp2_may_do_little_else() {
+fn resp2_subscriber_is_limited_to_pubsub_commands() {
     with_node(&[], async |gateway| {
         let mut client = Client::connect(&gateway).await;
         client.assert_reply("SUBSCRIBE a", &array(&["subscribe", "a", ":1"])).await;
@@ -103,7 +103,7 @@ fn a_subscriber_in_resp2_may_do_little_else() {
 }
 
 #[test]
-fn in_resp3_messages_are_pushed_between_replies() {
+fn resp3_pushes_messages_between_replies() {
     with_node(&[], async |gateway| {
         let mut client = Client::connect(&gateway).await;
         client.send(b"HELLO 3\r\n").await;
@@ -127,14 +127,14 @@ fn in_resp3_messages_are_pushed_between_replies() {
 }
 
 #[test]
-fn pubsub_tells_who_listens_to_what() {
+fn pubsub_introspection_reports_subscriptions() {
     with_node(&[], async |gateway| {
         let mut subscribers = Vec::new();
         for line in ["SUBSCRIBE a b", "SUBSCRIBE b", "PSUBSCRIBE x* y*", "SSUBSCRIBE s"] {
             let mut client = Client::connect(&gateway).await;
             client.send(format!("{line}\r\n").as_bytes()).await;
-            let words = line.split(' ').count() - 1;
-            for _ in 0..words * 6 {
+            let args = line.split(' ').count() - 1;
+            for _ in 0..args * 6 {
                 client.read_line().await;
             }
             subscribers.push(client);
@@ -173,7 +173,7 @@ fn pubsub_tells_who_listens_to_what() {
 }
 
 #[test]
-fn a_subscriber_that_does_not_read_is_cut_off() {
+fn slow_subscriber_is_disconnected() {
     let flags = ["--client-output-buffer-limit", "pubsub 1mb 0 0"];
     with_node(&flags, async |gateway| {
         let mut lazy = Client::connect(&gateway).await;
@@ -200,7 +200,7 @@ fn a_subscriber_that_does_not_read_is_cut_off() {
 }
 
 #[test]
-fn channels_of_a_shard_go_where_their_slots_are() {
+fn shard_channels_are_routed_by_slot() {
     with_node(&[], async |gateway| {
         let mut subscriber = Client::connect(&gateway).await;
         let mut publisher = Client::connect(&gateway).await;
@@ -232,7 +232,7 @@ fn channels_of_a_shard_go_where_their_slots_are() {
 }
 
 #[test]
-fn a_message_of_a_shard_to_itself_follows_the_reply_too() {
+fn own_shard_message_follows_spublish_reply() {
     with_node(&[], async |gateway| {
         let mut client = Client::connect(&gateway).await;
         client.send(b"HELLO 3\r\nECHO ready\r\n").await;

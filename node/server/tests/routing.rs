@@ -10,22 +10,22 @@ use quoris_gateway::Routes;
 use support::{Client, with_node};
 
 /// Test routing: slots below `slot` are local, and the rest redirect to 10.0.0.9:7009.
-struct Border {
+struct SplitRoutes {
     slot: u16,
-    led: bool,
+    has_leader: bool,
 }
 
-impl Routes for Border {
+impl Routes for SplitRoutes {
     fn is_single_shard(&self) -> bool {
         false
     }
 
     fn owns(&self, slot: Slot) -> bool {
-        self.led && slot.number() < self.slot
+        self.has_leader && slot.number() < self.slot
     }
 
     fn decide(&self, slot: Slot, leads: bool, _: bool, _: bool) -> Route {
-        match (slot.number() < self.slot, self.led && leads) {
+        match (slot.number() < self.slot, self.has_leader && leads) {
             (true, true) => Route::Local,
             (true, false) => Route::LeaderUnknown,
             (false, _) => Route::Moved { host: "10.0.0.9".to_owned(), port: 7009 },
@@ -38,12 +38,12 @@ impl Routes for Border {
 }
 
 #[test]
-fn keys_of_other_shards_are_redirected_and_slots_may_not_be_mixed() {
+fn foreign_and_mixed_slots_are_rejected() {
     with_node(&[], async |gateway| {
         let mut client = Client::connect(&gateway).await;
         client.assert_reply("MSET foo 1 bar 2", "+OK\r\n").await;
         // foo is in slot 12182, bar in 5061.
-        gateway.set_routes(Rc::new(Border { slot: 6000, led: true }));
+        gateway.set_routes(Rc::new(SplitRoutes { slot: 6000, has_leader: true }));
         client.assert_reply("GET bar", "$1\r\n2\r\n").await;
         client.assert_reply("GET foo", "-MOVED 12182 10.0.0.9:7009\r\n").await;
         client.assert_reply("SET foo 1", "-MOVED 12182 10.0.0.9:7009\r\n").await;
@@ -61,11 +61,11 @@ fn keys_of_other_shards_are_redirected_and_slots_may_not_be_mixed() {
 }
 
 #[test]
-fn keys_are_given_away_where_they_are() {
+fn migrate_is_routed_by_its_keys() {
     with_node(&[], async |gateway| {
         let mut client = Client::connect(&gateway).await;
         client.assert_reply("EXISTS bar foo", ":0\r\n").await;
-        gateway.set_routes(Rc::new(Border { slot: 6000, led: true }));
+        gateway.set_routes(Rc::new(SplitRoutes { slot: 6000, has_leader: true }));
         let crossing = "-CROSSSLOT Keys in request don't hash to the same slot\r\n";
         client.assert_reply("MIGRATE h 1 foo 0 9", "-MOVED 12182 10.0.0.9:7009\r\n").await;
         client.assert_reply("MIGRATE h 1 \"\" 0 9 KEYS foo", "-MOVED 12182 10.0.0.9:7009\r\n").await;
@@ -75,11 +75,11 @@ fn keys_are_given_away_where_they_are() {
 }
 
 #[test]
-fn sort_stays_in_the_slot_of_its_key() {
+fn sort_patterns_must_stay_in_slot() {
     with_node(&[], async |gateway| {
         let mut client = Client::connect(&gateway).await;
         client.assert_reply("SORT missing BY w_* GET *", "*0\r\n").await;
-        gateway.set_routes(Rc::new(Border { slot: 6000, led: true }));
+        gateway.set_routes(Rc::new(SplitRoutes { slot: 6000, has_leader: true }));
         client.assert_reply("RPUSH bar 2 1", ":2\r\n").await;
         client.assert_reply("SORT bar", "*2\r\n$1\r\n1\r\n$1\r\n2\r\n").await;
         client.assert_reply("SORT bar BY {bar}w_* GET # STORE {bar}d", ":2\r\n").await;
@@ -98,25 +98,25 @@ fn sort_stays_in_the_slot_of_its_key() {
 }
 
 #[test]
-fn a_request_waits_for_a_leader_and_then_runs() {
+fn request_waits_for_leader() {
     with_node(&[], async |gateway| {
         let mut client = Client::connect(&gateway).await;
         client.assert_reply("SET bar 1", "+OK\r\n").await;
-        gateway.set_routes(Rc::new(Border { slot: 6000, led: false }));
+        gateway.set_routes(Rc::new(SplitRoutes { slot: 6000, has_leader: false }));
         client.send(b"INCR bar\r\nGET bar\r\n").await;
         let mut other = Client::connect(&gateway).await;
         other.assert_reply("GET foo", "-MOVED 12182 10.0.0.9:7009\r\n").await;
-        gateway.set_routes(Rc::new(Border { slot: 6000, led: true }));
+        gateway.set_routes(Rc::new(SplitRoutes { slot: 6000, has_leader: true }));
         client.expect(":2\r\n$1\r\n2\r\n").await;
     });
 }
 
 #[test]
-fn a_request_that_waits_too_long_for_a_leader_is_told_to_retry() {
+fn request_without_leader_times_out_with_clusterdown() {
     with_node(&[], async |gateway| {
         let mut client = Client::connect(&gateway).await;
         client.assert_reply("PING", "+PONG\r\n").await;
-        gateway.set_routes(Rc::new(Border { slot: 6000, led: false }));
+        gateway.set_routes(Rc::new(SplitRoutes { slot: 6000, has_leader: false }));
         client.assert_reply("GET bar", "-CLUSTERDOWN The cluster is down\r\n").await;
     });
 }

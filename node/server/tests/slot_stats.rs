@@ -10,21 +10,21 @@ async fn integer(client: &mut Client) -> i64 {
 
 /// Formats the statistics of one slot. Nondeterministic values are reduced to whether they are
 /// nonzero.
-async fn figures(client: &mut Client, slot: u16) -> String {
+async fn slot_stats(client: &mut Client, slot: u16) -> String {
     client.send(format!("CLUSTER SLOT-STATS SLOTSRANGE {slot} {slot}\r\n").as_bytes()).await;
     client.expect(&format!("*1\r\n*2\r\n:{slot}\r\n*10\r\n")).await;
-    let mut told = Vec::new();
+    let mut fields = Vec::new();
     for varies in [false, true, false, false, true] {
         let name = client.read_bulk().await;
         let number = integer(client).await;
         let number = if varies { (number > 0).to_string() } else { number.to_string() };
-        told.push(format!("{name} {number}"));
+        fields.push(format!("{name} {number}"));
     }
-    told.join(" ")
+    fields.join(" ")
 }
 
 #[test]
-fn a_slot_pays_for_its_keys() {
+fn usage_is_attributed_to_key_slot() {
     with_node(&["--cluster-slot-stats-enabled", "yes"], async |gateway| {
         let mut client = Client::connect(&gateway).await;
         // `foo` is in 12182, `bar` in 5061.
@@ -34,7 +34,7 @@ fn a_slot_pays_for_its_keys() {
         let (sent, received) =
             ("SET foo 12345\r\nGET foo\r\n".len(), "+OK\r\n$5\r\n12345\r\n".len());
         assert_eq!(
-            figures(&mut client, 12182).await,
+            slot_stats(&mut client, 12182).await,
             format!(
                 "key-count 1 cpu-usec true network-bytes-in {sent} network-bytes-out {received} \
                  memory-bytes true"
@@ -53,7 +53,7 @@ fn a_slot_pays_for_its_keys() {
             integer(&mut client).await;
         }
         client.assert_reply("CONFIG RESETSTAT", "+OK\r\n").await;
-        let after = figures(&mut client, 12182).await;
+        let after = slot_stats(&mut client, 12182).await;
         assert_eq!(
             after,
             "key-count 1 cpu-usec false network-bytes-in 0 network-bytes-out 0 memory-bytes true"
@@ -62,7 +62,7 @@ fn a_slot_pays_for_its_keys() {
 }
 
 #[test]
-fn without_the_directive_keys_are_counted() {
+fn only_key_count_is_reported_by_default() {
     with_node(&[], async |gateway| {
         let mut client = Client::connect(&gateway).await;
         client.assert_reply("SET foo 1", "+OK\r\n").await;

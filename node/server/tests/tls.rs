@@ -42,22 +42,22 @@ fn der(identity: &Identity) -> CertificateDer<'static> {
 }
 
 /// A node's disk, and the CA that issues its server and client certificates.
-struct Scene {
+struct Fixture {
     memory: MemoryDisk,
     disk: Arc<dyn Disk>,
     authority: Authority,
 }
 
-impl Scene {
-    fn new() -> Scene {
+impl Fixture {
+    fn new() -> Fixture {
         let memory = MemoryDisk::new();
         let disk: Arc<dyn Disk> = memory.mount();
         disk.create_dir_all(Path::new("/tls")).expect("a directory");
         let authority = Authority::new("tests");
-        let scene = Scene { memory, disk, authority };
-        scene.write("ca.crt", &scene.authority.certificate());
-        scene.install(&scene.authority.issue("node"));
-        scene
+        let fixture = Fixture { memory, disk, authority };
+        fixture.write("ca.crt", &fixture.authority.certificate());
+        fixture.install(&fixture.authority.issue("node"));
+        fixture
     }
 
     fn write(&self, name: &str, text: &str) {
@@ -74,10 +74,10 @@ impl Scene {
     /// Runs a test against a node with these additional flags.
     fn with_node(&self, flags: &[&str], test: impl AsyncFnOnce(Rc<Gateway>)) {
         run(async {
-            let world = test_env_on(&self.memory);
+            let env = test_env_on(&self.memory);
             let port = free_port().to_string();
             let running =
-                start(&world, &[&["--tls-port", &port], &FILES[..], flags].concat()).await;
+                start(&env, &[&["--tls-port", &port], &FILES[..], flags].concat()).await;
             test(Rc::clone(&running.gateway)).await;
             running.gateway.stop(Exit::Shutdown);
             running.task.await.expect("the node stops without a panic");
@@ -85,7 +85,7 @@ impl Scene {
     }
 
     /// Connects with TLS, optionally presenting a client certificate.
-    async fn reach(&self, gateway: &Gateway, identity: Option<&Identity>) -> io::Result<Client> {
+    async fn client(&self, gateway: &Gateway, identity: Option<&Identity>) -> io::Result<Client> {
         Ok(Client::from_stream(self.connect(gateway, identity).await?))
     }
 
@@ -117,16 +117,16 @@ impl Scene {
     }
 
     /// Returns whether the node serves a client with this certificate.
-    async fn is_let_in(&self, gateway: &Gateway, identity: Option<&Identity>) -> bool {
+    async fn is_accepted(&self, gateway: &Gateway, identity: Option<&Identity>) -> bool {
         // In TLS 1.3 the client completes its handshake before the server verifies the client
         // certificate.
-        let Ok(mut client) = self.reach(gateway, identity).await else { return false };
+        let Ok(mut client) = self.client(gateway, identity).await else { return false };
         client.try_send(b"PING\r\nQUIT\r\n").await;
         client.read_to_end().await == "+PONG\r\n+OK\r\n"
     }
 
     /// Returns the certificate that the node presents.
-    async fn shown(&self, gateway: &Gateway) -> CertificateDer<'static> {
+    async fn server_certificate(&self, gateway: &Gateway) -> CertificateDer<'static> {
         let stream = self.connect(gateway, None).await.expect("TLS connect");
         let (_, connection) = stream.get_ref();
         connection.peer_certificates().expect("it shows one")[0].clone()
@@ -134,11 +134,11 @@ impl Scene {
 }
 
 #[test]
-fn clients_are_served_by_tls_beside_others() {
-    let (scene, port) = (Scene::new(), free_port().to_string());
-    scene.with_node(&["--port", &port], async |gateway| {
+fn tls_and_plain_ports_work_together() {
+    let (fixture, port) = (Fixture::new(), free_port().to_string());
+    fixture.with_node(&["--port", &port], async |gateway| {
         let mut plain = Client::connect(&gateway).await;
-        let mut client = scene.reach(&gateway, None).await.expect("TLS connect");
+        let mut client = fixture.client(&gateway, None).await.expect("TLS connect");
         client.assert_reply("SET key value", "+OK\r\n").await;
         plain.assert_reply("GET key", "$5\r\nvalue\r\n").await;
         client.assert_reply("QUIT", "+OK\r\n").await;
@@ -147,60 +147,60 @@ fn clients_are_served_by_tls_beside_others() {
 }
 
 #[test]
-fn nothing_is_too_large_or_too_small() {
-    let scene = Scene::new();
-    scene.with_node(&[], async |gateway| {
+fn handles_large_and_fragmented_traffic() {
+    let fixture = Fixture::new();
+    fixture.with_node(&[], async |gateway| {
         assert_eq!(gateway.ports.get().plain, 0, "there is no other port");
-        let mut client = scene.reach(&gateway, None).await.expect("TLS connect");
+        let mut client = fixture.client(&gateway, None).await.expect("TLS connect");
         // Larger than every TLS and socket buffer.
         let value = "0123456789abcdef".repeat(1 << 20);
         let set = format!("*3\r\n$3\r\nSET\r\n$1\r\na\r\n${}\r\n{value}\r\n", value.len());
         client.send(set.as_bytes()).await;
         client.expect("+OK\r\n").await;
         client.assert_reply("GET a", &format!("${}\r\n{value}\r\n", value.len())).await;
-        let mut other = scene.reach(&gateway, None).await.expect("TLS connect");
+        let mut other = fixture.client(&gateway, None).await.expect("TLS connect");
         other.send("PING\r\n".repeat(20_000).as_bytes()).await;
         other.expect(&"+PONG\r\n".repeat(20_000)).await;
-        for piece in ["P", "I", "NG", "\r\n"] {
-            other.send(piece.as_bytes()).await;
+        for chunk in ["P", "I", "NG", "\r\n"] {
+            other.send(chunk.as_bytes()).await;
         }
         other.expect("+PONG\r\n").await;
     });
 }
 
 #[test]
-fn clients_show_what_they_have_to() {
-    let (scene, stranger) = (Scene::new(), Authority::new("somebody else"));
-    let (friend, stranger) = (scene.authority.issue("friend"), stranger.issue("stranger"));
-    let expired = scene.authority.issue_expired("former friend");
+fn tls_auth_clients_controls_client_verification() {
+    let (fixture, untrusted) = (Fixture::new(), Authority::new("somebody else"));
+    let (trusted_client, untrusted) = (fixture.authority.issue("friend"), untrusted.issue("stranger"));
+    let expired = fixture.authority.issue_expired("former friend");
     let table = [
         ("no", [true, true, true]),
         ("optional", [true, true, false]),
         ("yes", [false, true, false]),
     ];
-    scene.with_node(&[], async |gateway| {
+    fixture.with_node(&[], async |gateway| {
         for (demand, expected) in table {
-            let mut admin = scene.reach(&gateway, Some(&friend)).await.expect("TLS connect");
+            let mut admin = fixture.client(&gateway, Some(&trusted_client)).await.expect("TLS connect");
             admin.assert_reply(&format!("CONFIG SET tls-auth-clients {demand}"), "+OK\r\n").await;
-            let mut let_in = Vec::new();
-            for identity in [None, Some(&friend), Some(&stranger)] {
-                let_in.push(scene.is_let_in(&gateway, identity).await);
+            let mut accepted = Vec::new();
+            for identity in [None, Some(&trusted_client), Some(&untrusted)] {
+                accepted.push(fixture.is_accepted(&gateway, identity).await);
             }
-            assert_eq!(let_in, expected, "{demand}");
-            assert_eq!(scene.is_let_in(&gateway, Some(&expired)).await, demand == "no");
+            assert_eq!(accepted, expected, "{demand}");
+            assert_eq!(fixture.is_accepted(&gateway, Some(&expired)).await, demand == "no");
         }
     });
 }
 
 #[test]
-fn what_cannot_be_used_changes_nothing() {
-    let scene = Scene::new();
-    let (other, expired) = (scene.authority.issue("other"), scene.authority.issue_expired("old"));
-    scene.write("other.crt", &other.certificate);
-    scene.write("other.key", &other.key);
-    scene.write("old.crt", &expired.certificate);
-    scene.write("old.key", &expired.key);
-    scene.write("locked.key", "-----BEGIN ENCRYPTED PRIVATE KEY-----\n");
+fn invalid_tls_config_is_rejected_without_effect() {
+    let fixture = Fixture::new();
+    let (other, expired) = (fixture.authority.issue("other"), fixture.authority.issue_expired("old"));
+    fixture.write("other.crt", &other.certificate);
+    fixture.write("other.key", &other.key);
+    fixture.write("old.crt", &expired.certificate);
+    fixture.write("old.key", &expired.key);
+    fixture.write("locked.key", "-----BEGIN ENCRYPTED PRIVATE KEY-----\n");
     let refused = |name: &str, why: &str| {
         format!("-ERR CONFIG SET failed (possibly related to argument '{name}') - {why}\r\n")
     };
@@ -238,12 +238,12 @@ fn what_cannot_be_used_changes_nothing() {
         ),
         ("tls-ca-cert-dir /tls/none", "tls-ca-cert-dir", "/tls/none: entity not found"),
     ];
-    scene.with_node(&[], async |gateway| {
-        let mut client = scene.reach(&gateway, None).await.expect("TLS connect");
-        let before = scene.shown(&gateway).await;
+    fixture.with_node(&[], async |gateway| {
+        let mut client = fixture.client(&gateway, None).await.expect("TLS connect");
+        let before = fixture.server_certificate(&gateway).await;
         for (setting, name, why) in table {
             client.assert_reply(&format!("CONFIG SET {setting}"), &refused(name, why)).await;
-            assert_eq!(scene.shown(&gateway).await, before, "{setting}");
+            assert_eq!(fixture.server_certificate(&gateway).await, before, "{setting}");
         }
         client
             .assert_reply(
@@ -253,44 +253,44 @@ fn what_cannot_be_used_changes_nothing() {
             .await;
         let both = "CONFIG SET tls-cert-file /tls/other.crt tls-key-file /tls/other.key";
         client.assert_reply(both, "+OK\r\n").await;
-        assert_eq!(scene.shown(&gateway).await, der(&other));
+        assert_eq!(fixture.server_certificate(&gateway).await, der(&other));
         client.assert_reply("PING", "+PONG\r\n").await;
     });
 }
 
 #[test]
-fn files_that_change_are_read_again() {
-    let scene = Scene::new();
-    scene.with_node(&[], async |gateway| {
-        let mut client = scene.reach(&gateway, None).await.expect("TLS connect");
-        let next = scene.authority.issue("next");
-        scene.write("node.crt", &next.certificate);
+fn changed_certificate_files_are_reloaded() {
+    let fixture = Fixture::new();
+    fixture.with_node(&[], async |gateway| {
+        let mut client = fixture.client(&gateway, None).await.expect("TLS connect");
+        let next = fixture.authority.issue("next");
+        fixture.write("node.crt", &next.certificate);
         // The key is replaced later than the certificate; the mismatched pair must not be loaded.
         tokio::task::yield_now().await;
-        scene.write("node.key", &next.key);
-        while scene.shown(&gateway).await != der(&next) {
+        fixture.write("node.key", &next.key);
+        while fixture.server_certificate(&gateway).await != der(&next) {
             tokio::time::sleep(std::time::Duration::from_millis(10)).await;
         }
         client.assert_reply("PING", "+PONG\r\n").await;
         // CONFIG SET reloads the files immediately, even if the path is unchanged.
-        let last = scene.authority.issue("last");
-        scene.install(&last);
+        let last = fixture.authority.issue("last");
+        fixture.install(&last);
         client.assert_reply("CONFIG SET tls-cert-file /tls/node.crt", "+OK\r\n").await;
-        assert_eq!(scene.shown(&gateway).await, der(&last));
+        assert_eq!(fixture.server_certificate(&gateway).await, der(&last));
     });
 }
 
 #[test]
-fn the_port_can_be_opened_and_closed_while_the_node_runs() {
-    let (scene, port) = (Scene::new(), free_port().to_string());
-    scene.with_node(&["--port", &port], async |gateway| {
+fn tls_port_can_change_at_runtime() {
+    let (fixture, port) = (Fixture::new(), free_port().to_string());
+    fixture.with_node(&["--port", &port], async |gateway| {
         let mut plain = Client::connect(&gateway).await;
         let old = gateway.ports.get().tls;
         plain.assert_reply("CONFIG SET tls-port 0", "+OK\r\n").await;
         assert!(TcpStream::connect(("127.0.0.1", old)).await.is_err());
         let port = free_port();
         plain.assert_reply(&format!("CONFIG SET tls-port {port}"), "+OK\r\n").await;
-        let mut client = scene.reach(&gateway, None).await.expect("TLS connect");
+        let mut client = fixture.client(&gateway, None).await.expect("TLS connect");
         client.assert_reply("CONFIG SET port 0", "+OK\r\n").await;
         plain.assert_reply("PING", "+PONG\r\n").await;
         assert_eq!(gateway.ports.get().main(), port);
@@ -299,55 +299,55 @@ fn the_port_can_be_opened_and_closed_while_the_node_runs() {
 
 #[test]
 fn unfinished_handshakes_do_not_take_client_slots() {
-    let scene = Scene::new();
-    scene.with_node(&["--maxclients", "2"], async |gateway| {
-        let mut first = scene.reach(&gateway, None).await.expect("TLS connect");
+    let fixture = Fixture::new();
+    fixture.with_node(&["--maxclients", "2"], async |gateway| {
+        let mut first = fixture.client(&gateway, None).await.expect("TLS connect");
         first.assert_reply("PING", "+PONG\r\n").await;
         let _silent = Client::connect_when_ready(gateway.ports.get().tls).await;
-        let mut second = scene.reach(&gateway, None).await.expect("TLS connect");
+        let mut second = fixture.client(&gateway, None).await.expect("TLS connect");
         second.assert_reply("PING", "+PONG\r\n").await;
-        assert!(scene.reach(&gateway, None).await.is_err());
+        assert!(fixture.client(&gateway, None).await.is_err());
     });
 }
 
 #[test]
-fn a_node_that_cannot_prove_itself_does_not_start() {
-    let scene = Scene::new();
-    scene.write("node.key", &scene.authority.issue("other").key);
+fn node_without_valid_certificate_fails_to_start() {
+    let fixture = Fixture::new();
+    fixture.write("node.key", &fixture.authority.issue("other").key);
     run(async {
-        let world = test_env_on(&scene.memory);
+        let env = test_env_on(&fixture.memory);
         let flags = ["--port", "0", "--tls-port", "1", "--dir", "/node"];
         let refusal = async |flags: &[&str]| {
             let config = Config::from_flags(flags).expect("valid flags");
-            Node::start(config, &world).await.err().expect("it refuses").to_string()
+            Node::start(config, &env).await.err().expect("it refuses").to_string()
         };
-        let told = refusal(&flags).await;
-        assert_eq!(told, "tls-cert-file: required when tls-port is set");
-        let told = refusal(&[&flags, &FILES[..]].concat()).await;
+        let message = refusal(&flags).await;
+        assert_eq!(message, "tls-cert-file: required when tls-port is set");
+        let message = refusal(&[&flags, &FILES[..]].concat()).await;
         let expected =
             "tls-key-file /tls/node.key: the key does not match the certificate in /tls/node.crt";
-        assert_eq!(told, expected);
+        assert_eq!(message, expected);
     });
 }
 
 #[test]
-fn a_certificate_can_say_who_a_client_is() {
-    let scene = Scene::new();
+fn client_certificate_authenticates_acl_user() {
+    let fixture = Fixture::new();
     let flags = "--requirepass pw --user al on +acl|whoami --user gone off +@all";
-    scene.with_node(&flags.split(' ').collect::<Vec<_>>(), async |gateway| {
+    fixture.with_node(&flags.split(' ').collect::<Vec<_>>(), async |gateway| {
         let check = async |name: Option<&str>, expected: &str| {
-            let identity = name.map(|name| scene.authority.issue(name));
-            let mut client = scene.reach(&gateway, identity.as_ref()).await.expect("TLS connect");
+            let identity = name.map(|name| fixture.authority.issue(name));
+            let mut client = fixture.client(&gateway, identity.as_ref()).await.expect("TLS connect");
             client.assert_reply("ACL WHOAMI", expected).await;
         };
-        let nobody = "-NOAUTH Authentication required.\r\n";
-        check(Some("al"), nobody).await;
-        let mut admin = scene.reach(&gateway, None).await.expect("TLS connect");
+        let no_auth = "-NOAUTH Authentication required.\r\n";
+        check(Some("al"), no_auth).await;
+        let mut admin = fixture.client(&gateway, None).await.expect("TLS connect");
         admin.assert_reply("AUTH pw", "+OK\r\n").await;
         admin.assert_reply("CONFIG SET tls-auth-clients-user cn", "+OK\r\n").await;
         check(Some("al"), "$2\r\nal\r\n").await;
         for name in [Some("gone"), Some("stranger"), Some("al\0x"), None] {
-            check(name, nobody).await;
+            check(name, no_auth).await;
         }
     });
 }

@@ -16,15 +16,15 @@ async fn resp3(gateway: &Gateway) -> (Client, i64) {
     (client, id)
 }
 
-fn stale(keys: &[&str]) -> String {
+fn invalidation(keys: &[&str]) -> String {
     let words: String = keys.iter().map(|key| format!("${}\r\n{key}\r\n", key.len())).collect();
     format!(">2\r\n$10\r\ninvalidate\r\n*{}\r\n{words}", keys.len())
 }
 
-const ALL_STALE: &str = ">2\r\n$10\r\ninvalidate\r\n_\r\n";
+const INVALIDATE_ALL: &str = ">2\r\n$10\r\ninvalidate\r\n_\r\n";
 
 #[test]
-fn a_reader_is_told_once_of_a_key_that_it_has_read() {
+fn read_key_is_invalidated_once() {
     with_node(&[], async |gateway| {
         let (mut reader, _) = resp3(&gateway).await;
         let mut writer = Client::connect(&gateway).await;
@@ -35,20 +35,20 @@ fn a_reader_is_told_once_of_a_key_that_it_has_read() {
         for line in ["SET c 4", "SET a 2", "SET a 3", "SET nothing 1"] {
             writer.assert_reply(line, OK).await;
         }
-        reader.expect(&[stale(&["a"]), stale(&["nothing"])].concat()).await;
+        reader.expect(&[invalidation(&["a"]), invalidation(&["nothing"])].concat()).await;
         writer.assert_reply("DEL b", ":1\r\n").await;
-        reader.expect(&stale(&["b"])).await;
+        reader.expect(&invalidation(&["b"])).await;
         // The invalidation for the client's own write follows the reply.
         reader.assert_reply("GET a", "$1\r\n3\r\n").await;
-        reader.assert_reply("SET a 4", &format!("+OK\r\n{}", stale(&["a"]))).await;
+        reader.assert_reply("SET a 4", &format!("+OK\r\n{}", invalidation(&["a"]))).await;
         // A read pipelined after a write is also tracked.
         reader.send(b"SET x 1\r\nGET a\r\n").await;
         reader.expect("+OK\r\n$1\r\n4\r\n").await;
         writer.assert_reply("APPEND a 5", ":2\r\n").await;
-        reader.expect(&stale(&["a"])).await;
+        reader.expect(&invalidation(&["a"])).await;
         reader.assert_reply("GET a", "$2\r\n45\r\n").await;
         writer.assert_reply("FLUSHALL", OK).await;
-        reader.expect(ALL_STALE).await;
+        reader.expect(INVALIDATE_ALL).await;
         reader.assert_reply("GET a", "_\r\n").await;
         reader.assert_reply("CLIENT TRACKING OFF", OK).await;
         writer.assert_reply("SET a 5", OK).await;
@@ -57,7 +57,7 @@ fn a_reader_is_told_once_of_a_key_that_it_has_read() {
 }
 
 #[test]
-fn what_a_script_reads_counts_and_what_it_writes_does_not() {
+fn script_reads_are_tracked_but_writes_are_not() {
     with_node(&[], async |gateway| {
         let (mut reader, _) = resp3(&gateway).await;
         let mut writer = Client::connect(&gateway).await;
@@ -68,7 +68,7 @@ fn what_a_script_reads_counts_and_what_it_writes_does_not() {
         for line in ["SET b 3", "SET a 2", "SET a 3"] {
             writer.assert_reply(line, OK).await;
         }
-        reader.expect(&stale(&["a"])).await;
+        reader.expect(&invalidation(&["a"])).await;
         // Reads by another client's script are not tracked for this client.
         writer.assert_reply("EVAL \"return redis.call('GET', KEYS[1])\" 1 b", "$1\r\n3\r\n").await;
         reader.assert_reply("SET c 1", OK).await;
@@ -83,13 +83,13 @@ fn what_a_script_reads_counts_and_what_it_writes_does_not() {
         for line in ["SET b 5", "SET a 4"] {
             writer.assert_reply(line, OK).await;
         }
-        reader.expect(&stale(&["a"])).await;
+        reader.expect(&invalidation(&["a"])).await;
         reader.assert_reply("PING", "+PONG\r\n").await;
     });
 }
 
 #[test]
-fn scripts_that_only_read_are_remembered_by_what_they_read() {
+fn read_only_scripts_track_keys_actually_read() {
     with_node(&[], async |gateway| {
         let (mut reader, _) = resp3(&gateway).await;
         let mut writer = Client::connect(&gateway).await;
@@ -105,7 +105,7 @@ fn scripts_that_only_read_are_remembered_by_what_they_read() {
             reader.assert_reply(call, "$1\r\n1\r\n").await;
             writer.assert_reply("SET b 2", OK).await;
             writer.assert_reply("SET a 1", OK).await;
-            reader.expect(&stale(&["a"])).await;
+            reader.expect(&invalidation(&["a"])).await;
         }
         for (between, replies) in
             [("", "*1\r\n$1\r\n1\r\n"), ("SET c 4", "*2\r\n+OK\r\n$1\r\n1\r\n")]
@@ -118,14 +118,14 @@ fn scripts_that_only_read_are_remembered_by_what_they_read() {
             reader.assert_reply("EXEC", replies).await;
             writer.assert_reply("SET b 2", OK).await;
             writer.assert_reply("SET a 1", OK).await;
-            reader.expect(&stale(&["a"])).await;
+            reader.expect(&invalidation(&["a"])).await;
         }
         reader.assert_reply("PING", "+PONG\r\n").await;
     });
 }
 
 #[test]
-fn a_key_whose_time_is_over_is_told_of() {
+fn expired_key_is_invalidated() {
     with_node(&[], async |gateway| {
         let (mut reader, _) = resp3(&gateway).await;
         let mut writer = Client::connect(&gateway).await;
@@ -134,12 +134,12 @@ fn a_key_whose_time_is_over_is_told_of() {
         reader.send(b"GET a\r\n").await;
         reader.read_line().await;
         reader.read_line().await;
-        reader.expect(&stale(&["a"])).await;
+        reader.expect(&invalidation(&["a"])).await;
     });
 }
 
 #[test]
-fn a_client_need_not_be_told_of_its_own_changes() {
+fn noloop_skips_own_writes() {
     with_node(&[], async |gateway| {
         let (mut reader, _) = resp3(&gateway).await;
         let (mut other, _) = resp3(&gateway).await;
@@ -149,7 +149,7 @@ fn a_client_need_not_be_told_of_its_own_changes() {
         }
         reader.assert_reply("SET a 1", OK).await;
         reader.assert_reply("PING", "+PONG\r\n").await;
-        other.expect(&stale(&["a"])).await;
+        other.expect(&invalidation(&["a"])).await;
         // As in Redis, the write removed the key from the tracking table for all clients.
         other.assert_reply("SET a 2", OK).await;
         reader.assert_reply("PING", "+PONG\r\n").await;
@@ -157,7 +157,7 @@ fn a_client_need_not_be_told_of_its_own_changes() {
 }
 
 #[test]
-fn a_client_may_say_command_by_command_what_it_keeps() {
+fn optin_and_optout_apply_per_command() {
     with_node(&[], async |gateway| {
         let (mut reader, _) = resp3(&gateway).await;
         let mut writer = Client::connect(&gateway).await;
@@ -175,7 +175,7 @@ fn a_client_may_say_command_by_command_what_it_keeps() {
             "-ERR CLIENT CACHING NO is only valid when tracking is enabled in OPTOUT mode.\r\n";
         reader.assert_reply("CLIENT CACHING NO", no).await;
         writer.assert_reply("MSET a 1 b 1 c 1 d 1 e 1 f 1 g 1", OK).await;
-        reader.expect(&[stale(&["b"]), stale(&["e"]), stale(&["f"])].concat()).await;
+        reader.expect(&[invalidation(&["b"]), invalidation(&["e"]), invalidation(&["f"])].concat()).await;
         reader.assert_reply("CLIENT TRACKING OFF", OK).await;
         reader.assert_reply("CLIENT TRACKING ON OPTOUT", OK).await;
         reader.assert_reply("GET a", "$1\r\n1\r\n").await;
@@ -183,12 +183,12 @@ fn a_client_may_say_command_by_command_what_it_keeps() {
         reader.assert_reply("GET b", "$1\r\n1\r\n").await;
         reader.assert_reply("GET c", "$1\r\n1\r\n").await;
         writer.assert_reply("MSET a 2 b 2 c 2", OK).await;
-        reader.expect(&[stale(&["a"]), stale(&["c"])].concat()).await;
+        reader.expect(&[invalidation(&["a"]), invalidation(&["c"])].concat()).await;
     });
 }
 
 #[test]
-fn prefixes_are_told_of_whoever_has_read_what() {
+fn bcast_invalidates_by_prefix() {
     with_node(&[], async |gateway| {
         let (mut all, _) = resp3(&gateway).await;
         let (mut some, _) = resp3(&gateway).await;
@@ -196,14 +196,14 @@ fn prefixes_are_told_of_whoever_has_read_what() {
         all.assert_reply("CLIENT TRACKING ON BCAST NOLOOP", OK).await;
         some.assert_reply("CLIENT TRACKING ON BCAST PREFIX user: PREFIX item:", OK).await;
         writer.assert_reply("MSET user:1 a item:1 b other c", OK).await;
-        all.expect(&stale(&["item:1", "other", "user:1"])).await;
-        some.expect(&[stale(&["item:1"]), stale(&["user:1"])].concat()).await;
+        all.expect(&invalidation(&["item:1", "other", "user:1"])).await;
+        some.expect(&[invalidation(&["item:1"]), invalidation(&["user:1"])].concat()).await;
         all.assert_reply("SET user:2 a", OK).await;
-        some.expect(&stale(&["user:2"])).await;
+        some.expect(&invalidation(&["user:2"])).await;
         all.assert_reply("PING", "+PONG\r\n").await;
         writer.assert_reply("FLUSHDB", OK).await;
-        all.expect(ALL_STALE).await;
-        some.expect(ALL_STALE).await;
+        all.expect(INVALIDATE_ALL).await;
+        some.expect(INVALIDATE_ALL).await;
         let mut other = Client::connect(&gateway).await;
         other.send(b"INFO stats\r\nINFO clients\r\n").await;
         let info = other.read_bulk().await + &other.read_bulk().await;
@@ -214,7 +214,7 @@ fn prefixes_are_told_of_whoever_has_read_what() {
 }
 
 #[test]
-fn another_client_may_be_told_instead() {
+fn redirect_sends_invalidations_to_other_client() {
     with_node(&[], async |gateway| {
         let mut listener = Client::connect(&gateway).await;
         listener.send(b"CLIENT ID\r\nSUBSCRIBE __redis__:invalidate\r\n").await;
@@ -252,20 +252,20 @@ fn another_client_may_be_told_instead() {
 }
 
 #[test]
-fn a_full_table_makes_room_by_telling_readers() {
+fn full_tracking_table_invalidates_keys() {
     with_node(&["--tracking-table-max-keys", "2"], async |gateway| {
         let (mut reader, _) = resp3(&gateway).await;
         reader.assert_reply("CLIENT TRACKING ON", OK).await;
         for key in ["a", "b"] {
             reader.assert_reply(&format!("GET {key}"), "_\r\n").await;
         }
-        reader.assert_reply("GET c", &format!("_\r\n{}", stale(&["a"]))).await;
-        reader.assert_reply("GET d", &format!("_\r\n{}", stale(&["b"]))).await;
+        reader.assert_reply("GET c", &format!("_\r\n{}", invalidation(&["a"]))).await;
+        reader.assert_reply("GET d", &format!("_\r\n{}", invalidation(&["b"]))).await;
     });
 }
 
 #[test]
-fn options_are_refused_as_redis_refuses_them() {
+fn invalid_options_match_redis_errors() {
     with_node(&[], async |gateway| {
         let mut client = Client::connect(&gateway).await;
         let overlap = "Prefixes for a single client must not overlap.";
@@ -314,7 +314,7 @@ fn options_are_refused_as_redis_refuses_them() {
 }
 
 #[test]
-fn what_a_transaction_reads_behind_its_own_write_stays_good() {
+fn read_after_write_in_transaction_is_not_invalidated() {
     with_node(&[], async |gateway| {
         let (mut reader, _) = resp3(&gateway).await;
         let mut writer = Client::connect(&gateway).await;
@@ -323,16 +323,16 @@ fn what_a_transaction_reads_behind_its_own_write_stays_good() {
         reader.expect("+OK\r\n+QUEUED\r\n+QUEUED\r\n*2\r\n+OK\r\n$1\r\n1\r\n").await;
         reader.assert_reply("PING", "+PONG\r\n").await;
         writer.assert_reply("SET y 2", OK).await;
-        reader.expect(&stale(&["y"])).await;
+        reader.expect(&invalidation(&["y"])).await;
         // A write after the read does invalidate it.
         reader.send(b"MULTI\r\nGET y\r\nSET y 3\r\nEXEC\r\n").await;
         reader.expect("+OK\r\n+QUEUED\r\n+QUEUED\r\n*2\r\n$1\r\n2\r\n+OK\r\n").await;
-        reader.expect(&stale(&["y"])).await;
+        reader.expect(&invalidation(&["y"])).await;
     });
 }
 
 #[test]
-fn a_read_tells_of_an_expired_key_that_nobody_else_looks_for() {
+fn lazy_expiry_sends_invalidation() {
     with_node(&["--enable-debug-command", "yes"], async |gateway| {
         let (mut reader, _) = resp3(&gateway).await;
         let mut other = Client::connect(&gateway).await;
@@ -346,12 +346,12 @@ fn a_read_tells_of_an_expired_key_that_nobody_else_looks_for() {
             tokio::task::yield_now().await;
         }
         other.assert_reply("GET key", "$-1\r\n").await;
-        reader.expect(&stale(&["key"])).await;
+        reader.expect(&invalidation(&["key"])).await;
     });
 }
 
 #[test]
-fn a_smaller_table_forgets_at_once() {
+fn shrinking_tracking_table_evicts_immediately() {
     with_node(&[], async |gateway| {
         let (mut reader, _) = resp3(&gateway).await;
         let mut operator = Client::connect(&gateway).await;

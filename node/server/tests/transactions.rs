@@ -8,7 +8,7 @@ use quoris_world::Exit;
 use support::{SplitRoutes, Client, run, start, with_node, test_env};
 
 #[test]
-fn queued_commands_run_together() {
+fn queued_commands_commit_as_one_entry() {
     with_node(&[], async |gateway| {
         let mut client = Client::connect(&gateway).await;
         client.assert_reply("MULTI", "+OK\r\n").await;
@@ -27,7 +27,7 @@ fn queued_commands_run_together() {
 }
 
 #[test]
-fn a_pipeline_of_transactions_is_one_entry() {
+fn pipelined_transactions_share_one_entry() {
     with_node(&[], async |gateway| {
         let mut client = Client::connect(&gateway).await;
         client.assert_reply("SET a 0", "+OK\r\n").await;
@@ -47,7 +47,7 @@ fn a_pipeline_of_transactions_is_one_entry() {
 }
 
 #[test]
-fn a_transaction_that_writes_nothing_takes_no_entry() {
+fn read_only_transaction_skips_log() {
     with_node(&[], async |gateway| {
         let mut client = Client::connect(&gateway).await;
         client.assert_reply("SET a 1", "+OK\r\n").await;
@@ -60,8 +60,8 @@ fn a_transaction_that_writes_nothing_takes_no_entry() {
 }
 
 #[test]
-fn a_command_that_is_refused_dooms_the_transaction() {
-    let doomed = [
+fn queueing_error_aborts_transaction() {
+    let aborting = [
         ("NOSUCH x", "-ERR unknown command 'NOSUCH', with args beginning with: 'x' \r\n"),
         ("GET", "-ERR wrong number of arguments for 'get' command\r\n"),
         ("CLIENT FOO", "-ERR unknown subcommand 'FOO'. Try CLIENT HELP.\r\n"),
@@ -73,7 +73,7 @@ fn a_command_that_is_refused_dooms_the_transaction() {
     ];
     with_node(&[], async |gateway| {
         let mut client = Client::connect(&gateway).await;
-        for (line, error) in doomed {
+        for (line, error) in aborting {
             client.assert_reply("MULTI", "+OK\r\n").await;
             client.assert_reply("SET a 1", "+QUEUED\r\n").await;
             client.assert_reply(line, error).await;
@@ -98,13 +98,13 @@ fn a_command_that_is_refused_dooms_the_transaction() {
 }
 
 #[test]
-fn a_transaction_can_be_left() {
+fn discard_reset_and_quit_drop_transaction() {
     with_node(&[], async |gateway| {
         let mut client = Client::connect(&gateway).await;
-        for (leave, said) in [("DISCARD", "+OK\r\n"), ("RESET", "+RESET\r\n")] {
+        for (leave, reply) in [("DISCARD", "+OK\r\n"), ("RESET", "+RESET\r\n")] {
             client.assert_reply("MULTI", "+OK\r\n").await;
             client.assert_reply("SET a 1", "+QUEUED\r\n").await;
-            client.assert_reply(leave, said).await;
+            client.assert_reply(leave, reply).await;
             client.assert_reply("EXEC", "-ERR EXEC without MULTI\r\n").await;
         }
         client.assert_reply("MULTI", "+OK\r\n").await;
@@ -117,7 +117,7 @@ fn a_transaction_can_be_left() {
 }
 
 #[test]
-fn select_inside_a_transaction_holds_for_what_follows() {
+fn select_in_transaction_applies_to_later_commands() {
     with_node(&[], async |gateway| {
         let mut client = Client::connect(&gateway).await;
         client
@@ -137,7 +137,7 @@ fn select_inside_a_transaction_holds_for_what_follows() {
 }
 
 #[test]
-fn commands_of_the_node_run_in_their_place() {
+fn server_commands_run_in_transaction_order() {
     with_node(&["--databases", "4"], async |gateway| {
         let mut client = Client::connect(&gateway).await;
         client
@@ -161,7 +161,7 @@ fn commands_of_the_node_run_in_their_place() {
 }
 
 #[test]
-fn client_list_shows_what_is_queued() {
+fn client_list_shows_transaction_state() {
     with_node(&[], async |gateway| {
         let mut client = Client::connect(&gateway).await;
         client.send(b"WATCH a\r\nSET a 1\r\nMULTI\r\nPING\r\nPING\r\n").await;
@@ -174,10 +174,10 @@ fn client_list_shows_what_is_queued() {
 }
 
 #[test]
-fn a_replay_of_the_log_knows_transactions() {
+fn log_replay_restores_transactions() {
     run(async {
-        let world = test_env();
-        let running = start(&world, &[]).await;
+        let env = test_env();
+        let running = start(&env, &[]).await;
         let mut client = Client::connect(&running.gateway).await;
         client.send(b"SELECT 2\r\nMULTI\r\nSET a 1\r\nINCR a\r\nSELECT 5\r\nSET a 5\r\nEXEC\r\nINCR a\r\n").await;
         client.expect("+OK\r\n+OK\r\n").await;
@@ -187,7 +187,7 @@ fn a_replay_of_the_log_knows_transactions() {
         running.task.await.expect("no panic");
         assert_eq!(Rc::strong_count(&running.gateway), 1, "a stopped node leaked a gateway reference");
 
-        let running = start(&world, &[]).await;
+        let running = start(&env, &[]).await;
         let mut client = Client::connect(&running.gateway).await;
         client.send(b"SELECT 2\r\nGET a\r\nSELECT 5\r\nGET a\r\n").await;
         client.expect("+OK\r\n$1\r\n2\r\n+OK\r\n$1\r\n6\r\n").await;
@@ -197,7 +197,7 @@ fn a_replay_of_the_log_knows_transactions() {
 }
 
 #[test]
-fn a_transaction_stays_in_one_slot() {
+fn transaction_is_limited_to_one_slot() {
     with_node(&[], async |gateway| {
         let mut client = Client::connect(&gateway).await;
         client.assert_reply("PING", "+PONG\r\n").await;
@@ -220,21 +220,21 @@ fn a_transaction_stays_in_one_slot() {
 }
 
 #[test]
-fn a_transaction_is_bounded_by_the_query_buffer_limit() {
+fn transaction_counts_toward_query_buffer_limit() {
     with_node(&["--client-query-buffer-limit", "1mb"], async |gateway| {
         let mut client = Client::connect(&gateway).await;
         client.assert_reply("MULTI", "+OK\r\n").await;
         let value = "x".repeat(100_000);
         client.send(format!("SET a {value}\r\n").repeat(20).as_bytes()).await;
-        let said = client.read_to_end().await;
-        assert!(said.len() < 12 * "+QUEUED\r\n".len(), "{said}");
+        let reply = client.read_to_end().await;
+        assert!(reply.len() < 12 * "+QUEUED\r\n".len(), "{reply}");
         let mut other = Client::connect(&gateway).await;
         other.assert_reply("DBSIZE", ":0\r\n").await;
     });
 }
 
 #[test]
-fn exec_asks_conditions_of_keys() {
+fn conditional_exec_checks_keys() {
     with_node(&[], async |gateway| {
         let mut client = Client::connect(&gateway).await;
         client.assert_reply("MSET a 1 n 0", "+OK\r\n").await;
@@ -271,7 +271,7 @@ fn exec_asks_conditions_of_keys() {
 }
 
 #[test]
-fn conditions_are_about_what_writes_under_way_leave() {
+fn exec_conditions_see_pending_writes_and_expiry() {
     with_node(&[], async |gateway| {
         let mut client = Client::connect(&gateway).await;
         let one = "MULTI\r\nINCR a\r\nEXEC";

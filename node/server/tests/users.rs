@@ -12,7 +12,7 @@ const NO_KEY: &str = "-NOPERM No permissions to access a key\r\n";
 const NO_CHANNEL: &str = "-NOPERM No permissions to access a channel\r\n";
 
 /// Creates user `al` with `rules`. Returns an admin connection and one authenticated as `al`.
-async fn pair(gateway: &Rc<Gateway>, rules: &str) -> (Client, Client) {
+async fn admin_and_user(gateway: &Rc<Gateway>, rules: &str) -> (Client, Client) {
     let (mut admin, mut al) = (Client::connect(gateway).await, Client::connect(gateway).await);
     admin.assert_reply(&format!("ACL SETUSER al on >pw {rules}"), "+OK\r\n").await;
     al.assert_reply("AUTH al pw", "+OK\r\n").await;
@@ -20,9 +20,9 @@ async fn pair(gateway: &Rc<Gateway>, rules: &str) -> (Client, Client) {
 }
 
 #[test]
-fn who_says_the_right_password_is_somebody() {
+fn auth_switches_user_only_with_correct_password() {
     with_node(&[], async |gateway| {
-        let (mut admin, mut al) = pair(&gateway, "+acl|whoami +hello +reset").await;
+        let (mut admin, mut al) = admin_and_user(&gateway, "+acl|whoami +hello +reset").await;
         let wrong = "-WRONGPASS invalid username-password pair or user is disabled.\r\n";
         al.assert_reply("ACL WHOAMI", "$2\r\nal\r\n").await;
         al.assert_reply("AUTH al other", wrong).await;
@@ -50,10 +50,10 @@ fn who_says_the_right_password_is_somebody() {
 }
 
 #[test]
-fn commands_keys_and_channels_are_checked() {
+fn command_key_and_channel_permissions_are_enforced() {
     with_node(&[], async |gateway| {
         let rules = "~a* %R~r &ch +get +set +mget +publish +subscribe +sort +exec +multi";
-        let (_, mut al) = pair(&gateway, rules).await;
+        let (_, mut al) = admin_and_user(&gateway, rules).await;
         al.assert_reply("SET a 1", "+OK\r\n").await;
         al.assert_reply("GET r", "$-1\r\n").await;
         al.assert_reply("SET r 1", NO_KEY).await;
@@ -74,9 +74,9 @@ fn commands_keys_and_channels_are_checked() {
 }
 
 #[test]
-fn a_transaction_is_checked_twice() {
+fn transaction_is_checked_at_queue_and_exec() {
     with_node(&[], async |gateway| {
-        let (mut admin, mut al) = pair(&gateway, "~a +get +set +exec +multi +eval").await;
+        let (mut admin, mut al) = admin_and_user(&gateway, "~a +get +set +exec +multi +eval").await;
         al.assert_reply("MULTI", "+OK\r\n").await;
         al.assert_reply("GET b", NO_KEY).await;
         al.assert_reply("EXEC", "-EXECABORT Transaction discarded because of previous errors.\r\n").await;
@@ -95,10 +95,10 @@ fn a_transaction_is_checked_twice() {
 }
 
 #[test]
-fn a_script_may_what_its_caller_may() {
+fn script_has_permissions_of_caller() {
     with_node(&[], async |gateway| {
         let rules = "~a +get +set +info +eval +eval_ro +multi +exec";
-        let (mut admin, mut al) = pair(&gateway, rules).await;
+        let (mut admin, mut al) = admin_and_user(&gateway, rules).await;
         let denied = "-ERR ACL failure in script: No permissions to access a key";
         for eval in ["EVAL", "EVAL_RO"] {
             al.assert_reply(&format!("{eval} \"return redis.call('get', 'a')\" 0"), "$-1\r\n").await;
@@ -135,9 +135,9 @@ fn a_script_may_what_its_caller_may() {
 }
 
 #[test]
-fn who_waits_is_held_to_new_rules() {
+fn blocked_client_is_rechecked_after_acl_change() {
     with_node(&[], async |gateway| {
-        let (mut admin, mut al) = pair(&gateway, "~a ~b +blpop").await;
+        let (mut admin, mut al) = admin_and_user(&gateway, "~a ~b +blpop").await;
         al.send(b"BLPOP a b 0\r\n").await;
         until_blocked(&gateway, 1).await;
         admin.assert_reply("ACL SETUSER al on", "+OK\r\n").await;
@@ -150,9 +150,9 @@ fn who_waits_is_held_to_new_rules() {
 }
 
 #[test]
-fn who_is_removed_is_disconnected() {
+fn deleted_user_is_disconnected() {
     with_node(&[], async |gateway| {
-        let (mut admin, al) = pair(&gateway, "+@all").await;
+        let (mut admin, al) = admin_and_user(&gateway, "+@all").await;
         let mut other = Client::connect(&gateway).await;
         other.assert_reply("AUTH al pw", "+OK\r\n").await;
         admin.assert_reply("CLIENT KILL USER nobody", "-ERR No such user 'nobody'\r\n").await;
@@ -166,11 +166,11 @@ fn who_is_removed_is_disconnected() {
 }
 
 #[test]
-fn users_outlive_the_node_and_come_before_its_file() {
+fn stored_users_survive_restart_and_override_config() {
     run(async {
-        let world = test_env();
+        let env = test_env();
         let flags = ["--user", "file", "on", "nopass", "+ping", "--user", "gone", "on", "nopass"];
-        let first = start(&world, &flags).await;
+        let first = start(&env, &flags).await;
         let mut admin = Client::connect(&first.gateway).await;
         admin.assert_reply("ACL SETUSER al on nopass +ping", "+OK\r\n").await;
         admin.assert_reply("ACL SETUSER file +acl|whoami", "+OK\r\n").await;
@@ -178,7 +178,7 @@ fn users_outlive_the_node_and_come_before_its_file() {
         first.gateway.stop(Exit::Shutdown);
         first.task.await.expect("the node stops without a panic");
 
-        let second = start(&world, &flags).await;
+        let second = start(&env, &flags).await;
         let mut client = Client::connect(&second.gateway).await;
         client.assert_reply("ACL USERS", "*3\r\n$2\r\nal\r\n$7\r\ndefault\r\n$4\r\nfile\r\n").await;
         client.assert_reply("AUTH file x", "+OK\r\n").await;
@@ -189,7 +189,7 @@ fn users_outlive_the_node_and_come_before_its_file() {
 }
 
 #[test]
-fn a_file_of_users_is_read_and_written() {
+fn aclfile_is_loaded_and_saved() {
     let dir = std::env::temp_dir().join(format!("quoris-users-{}", std::process::id()));
     std::fs::create_dir_all(&dir).expect("a temporary folder can be made");
     let path = dir.join("users.acl");
@@ -223,9 +223,9 @@ fn a_file_of_users_is_read_and_written() {
 }
 
 #[test]
-fn a_role_gives_its_rights_to_all_who_have_it() {
+fn role_permissions_apply_to_its_users() {
     with_node(&["--role", "reader", "+get", "~a*"], async |gateway| {
-        let (mut admin, mut al) = pair(&gateway, "role=reader +eval").await;
+        let (mut admin, mut al) = admin_and_user(&gateway, "role=reader +eval").await;
         al.assert_reply("GET a", "$-1\r\n").await;
         al.assert_reply("GET b", NO_KEY).await;
         admin.assert_reply("ACL SETROLE reader resetkeys ~b* (+incr ~n)", "+OK\r\n").await;

@@ -53,7 +53,7 @@ impl Shard {
         let (room, limit) = (self.room(), self.frontend().options().memory);
         if estimate.min > room {
             let fits_after_eviction = limit.is_some_and(|it| estimate.min <= overshoot(it));
-            let waits = fits_after_eviction && self.eviction.leaving() > 0;
+            let waits = fits_after_eviction && self.eviction.in_flight_bytes() > 0;
             return if waits { Admission::Wait } else { Admission::Reject };
         }
         // Reservations are upper bounds. They delay a write until the real usage is known.

@@ -23,29 +23,29 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use quoris_engine::Work;
+use quoris_engine::WorkBudget;
 use tokio::time::Instant;
 
 use crate::Shard;
 
 /// A kind of background work that runs in bounded steps.
 #[derive(Clone, Copy, Debug)]
-pub struct Chore {
+pub struct BackgroundTask {
     /// The `LATENCY` event name. Redis's name is used where one exists.
     name: &'static str,
     /// Units of [`Work`] per step. About 10,000 take a millisecond.
-    share: usize,
+    quota: usize,
 }
 
-impl Chore {
-    pub const fn new(name: &'static str, share: usize) -> Self {
-        Chore { name, share }
+impl BackgroundTask {
+    pub const fn new(name: &'static str, quota: usize) -> Self {
+        BackgroundTask { name, quota }
     }
 }
 
 /// Statistics of the steps of one background task.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Spent {
+pub struct StepStats {
     pub steps: u64,
     /// Total duration.
     pub time: Duration,
@@ -60,46 +60,46 @@ pub struct Spent {
 /// Node thread usage of each background task, by name.
 #[derive(Debug, Default)]
 pub struct Budget {
-    spent: RefCell<BTreeMap<&'static str, Spent>>,
+    stats: RefCell<BTreeMap<&'static str, StepStats>>,
 }
 
 impl Budget {
-    fn note(&self, chore: &Chore, time: Duration, units: usize) {
-        let mut spent = self.spent.borrow_mut();
-        let spent = spent.entry(chore.name).or_default();
-        spent.steps += 1;
-        spent.time += time;
-        spent.time_max = spent.time_max.max(time);
-        spent.units += units as u64;
-        spent.units_max = spent.units_max.max(units as u64);
+    fn record(&self, task: &BackgroundTask, time: Duration, units: usize) {
+        let mut stats = self.stats.borrow_mut();
+        let stats = stats.entry(task.name).or_default();
+        stats.steps += 1;
+        stats.time += time;
+        stats.time_max = stats.time_max.max(time);
+        stats.units += units as u64;
+        stats.units_max = stats.units_max.max(units as u64);
         debug_assert!(
-            units <= chore.share * 2,
+            units <= task.quota * 2,
             "a step of {} did {units} units of work; its quota is {}",
-            chore.name,
-            chore.share
+            task.name,
+            task.quota
         );
     }
 
     /// Visits every task that has run a step, in order of name.
-    pub fn each(&self, mut visit: impl FnMut(&str, &Spent)) {
-        self.spent.borrow().iter().for_each(|(name, spent)| visit(name, spent));
+    pub fn each(&self, mut visit: impl FnMut(&str, &StepStats)) {
+        self.stats.borrow().iter().for_each(|(name, stats)| visit(name, stats));
     }
 
     /// `CONFIG RESETSTAT`.
     pub fn reset(&self) {
-        self.spent.borrow_mut().clear();
+        self.stats.borrow_mut().clear();
     }
 }
 
 impl Shard {
     /// Runs one step of `task` and records its duration and work.
-    pub fn step<R>(&self, chore: &Chore, run: impl FnOnce(&mut Work) -> R) -> R {
+    pub fn step<R>(&self, task: &BackgroundTask, run: impl FnOnce(&mut WorkBudget) -> R) -> R {
         let begun = Instant::now();
-        let mut work = Work::of(chore.share);
+        let mut work = WorkBudget::with_limit(task.quota);
         let result = run(&mut work);
         let time = begun.elapsed();
-        self.budget.note(chore, time, work.done());
-        self.frontend().note_latency(chore.name, time);
+        self.budget.record(task, time, work.used());
+        self.frontend().record_latency(task.name, time);
         result
     }
 }
@@ -108,17 +108,17 @@ impl Shard {
 mod tests {
     use super::*;
 
-    const SWEEPING: Chore = Chore::new("sweeping", 10);
+    const SWEEPING: BackgroundTask = BackgroundTask::new("sweeping", 10);
 
     #[test]
-    fn the_longest_and_the_largest_step_are_remembered() {
+    fn budget_tracks_totals_and_maxima() {
         let budget = Budget::default();
         for (micros, units) in [(5, 3), (90, 8), (7, 20)] {
-            budget.note(&SWEEPING, Duration::from_micros(micros), units);
+            budget.record(&SWEEPING, Duration::from_micros(micros), units);
         }
         let mut seen = Vec::new();
-        budget.each(|name, spent| seen.push((name.to_owned(), *spent)));
-        let expected = Spent {
+        budget.each(|name, stats| seen.push((name.to_owned(), *stats)));
+        let expected = StepStats {
             steps: 3,
             time: Duration::from_micros(102),
             time_max: Duration::from_micros(90),
@@ -131,7 +131,7 @@ mod tests {
     #[test]
     #[cfg(debug_assertions)]
     #[should_panic(expected = "a step of sweeping did 21 units of work; its quota is 10")]
-    fn a_step_that_does_far_more_than_its_share_fails() {
-        Budget::default().note(&SWEEPING, Duration::ZERO, 21);
+    fn step_above_twice_its_quota_panics() {
+        Budget::default().record(&SWEEPING, Duration::ZERO, 21);
     }
 }

@@ -6,14 +6,14 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quoris_engine::{Effects, ExpiryPlace};
+use quoris_engine::{Effects, ExpiryCursor};
 use quoris_resp::encode_command;
 use tokio::sync::Notify;
 use tokio::time::sleep;
 
 use crate::Shard;
-use crate::budget::Chore;
-use crate::migration::Fate;
+use crate::budget::BackgroundTask;
+use crate::migration::ProposalOutcome;
 use crate::tags::EXPIRY;
 
 /// Approximate maximum of keys and hash fields removed by one entry.
@@ -21,49 +21,49 @@ const REMOVALS_MAX: usize = 1000;
 /// Pause between consecutive steps, in which clients are served.
 const PAUSE: Duration = Duration::from_millis(2);
 
-const SEARCH: Chore = Chore::new("expire-cycle", 2000);
-const REMOVAL: Chore = Chore::new("expire-del", REMOVALS_MAX);
+const SEARCH: BackgroundTask = BackgroundTask::new("expire-cycle", 2000);
+const REMOVAL: BackgroundTask = BackgroundTask::new("expire-del", REMOVALS_MAX);
 
 /// State of active expiry.
 pub struct Expiry {
     /// `DEBUG SET-ACTIVE-EXPIRE`.
-    pub is_on: Cell<bool>,
-    settled: Notify,
+    pub is_enabled: Cell<bool>,
+    proposal_done: Notify,
 }
 
 impl Default for Expiry {
     fn default() -> Self {
-        Expiry { is_on: Cell::new(true), settled: Notify::new() }
+        Expiry { is_enabled: Cell::new(true), proposal_done: Notify::new() }
     }
 }
 
 impl Expiry {
     /// A proposal with this tag has been applied or has failed.
     #[inline]
-    pub(crate) fn settled(&self, tag: Option<u64>) {
+    pub(crate) fn on_proposal_done(&self, tag: Option<u64>) {
         if tag == Some(EXPIRY) {
-            self.settled.notify_one();
+            self.proposal_done.notify_one();
         }
     }
 }
 
 /// Removes expired keys while this node is the leader. Runs until dropped.
 pub(crate) async fn run(shard: Rc<Shard>) {
-    let mut place = ExpiryPlace::default();
+    let mut cursor = ExpiryCursor::default();
     loop {
         let hz = shard.frontend().options().hz.clamp(1, 500);
         sleep(Duration::from_secs(1) / hz).await;
         let mut leaves_fields = false;
-        while may_look(&shard) {
+        while may_scan(&shard) {
             let now_ms = shard.now_ms();
             let expired = shard.step(&SEARCH, |work| {
-                shard.engine.borrow_mut().find_expired(now_ms, REMOVALS_MAX, &mut place, work)
+                shard.engine.borrow_mut().find_expired(now_ms, REMOVALS_MAX, &mut cursor, work)
             });
             if !expired.keys.is_empty() {
                 shard.propose(EXPIRY, payload("quoris.expire", &expired.keys));
-                shard.expiry.settled.notified().await;
+                shard.expiry.proposal_done.notified().await;
             }
-            leaves_fields |= expired.leaves_fields;
+            leaves_fields |= expired.has_more_fields;
             if expired.is_last && !std::mem::take(&mut leaves_fields) {
                 break;
             }
@@ -75,17 +75,17 @@ pub(crate) async fn run(shard: Rc<Shard>) {
 /// Removes everything that has expired at `now_ms`, even if active expiry is off. False if an entry
 /// was not committed.
 pub(crate) async fn remove_all(shard: &Shard, now_ms: u64) -> bool {
-    let (mut place, mut has_found) = (ExpiryPlace::default(), false);
+    let (mut cursor, mut has_found) = (ExpiryCursor::default(), false);
     loop {
         let expired = shard.step(&SEARCH, |work| {
             // A paused script borrows the engine.
             let mut engine = shard.engine.try_borrow_mut().ok()?;
-            Some(engine.find_expired(now_ms, REMOVALS_MAX, &mut place, work))
+            Some(engine.find_expired(now_ms, REMOVALS_MAX, &mut cursor, work))
         });
         if let Some(expired) = expired {
             if !expired.keys.is_empty() {
                 has_found = true;
-                if shard.put(payload("quoris.expire", &expired.keys)).await != Fate::Done {
+                if shard.propose_and_wait(payload("quoris.expire", &expired.keys)).await != ProposalOutcome::Applied {
                     return false;
                 }
             }
@@ -105,20 +105,20 @@ pub(crate) fn apply(shard: &Shard, tag: Option<u64>, run: impl FnOnce() -> Effec
     }
     shard.step(&REMOVAL, |work| {
         let effects = run();
-        work.count(effects.changes as usize);
+        work.charge(effects.changes as usize);
         effects
     })
 }
 
 /// Whether the scan may run. It modifies the keyspace, so it must wait while a script is paused or
 /// client writes are paused.
-fn may_look(shard: &Shard) -> bool {
-    shard.expiry.is_on.get() && may_change(shard)
+fn may_scan(shard: &Shard) -> bool {
+    shard.expiry.is_enabled.get() && may_remove_keys(shard)
 }
 
 /// Whether this node may remove keys in the background.
-pub(crate) fn may_change(shard: &Shard) -> bool {
-    shard.leads() && shard.frontend().lets_change()
+pub(crate) fn may_remove_keys(shard: &Shard) -> bool {
+    shard.is_leader() && shard.frontend().allows_background_writes()
 }
 
 /// `SELECT db` and `command key…` for each run of keys of one database.
@@ -127,10 +127,10 @@ pub(crate) fn payload(command: &str, found: &[(u16, Vec<u8>)]) -> Bytes {
     for keys in found.chunk_by(|one, next| one.0 == next.0) {
         let db = keys[0].0.to_string();
         encode_command(&mut out, [b"SELECT" as &[u8], db.as_bytes()].into_iter());
-        let words: Vec<&[u8]> = std::iter::once(command.as_bytes())
+        let args: Vec<&[u8]> = std::iter::once(command.as_bytes())
             .chain(keys.iter().map(|(_, key)| &key[..]))
             .collect();
-        encode_command(&mut out, words.into_iter());
+        encode_command(&mut out, args.into_iter());
     }
     out.into()
 }

@@ -15,7 +15,7 @@ pub trait Frontend {
 
     /// Ready when entries may be applied. Pending while a script is paused, because it must see one
     /// state from start to end.
-    fn poll_free(&self, cx: &mut Context<'_>) -> Poll<()>;
+    fn poll_ready(&self, cx: &mut Context<'_>) -> Poll<()>;
 
     /// Bytes of memory used by the data. Takes a few microseconds.
     fn data_bytes(&self) -> u64;
@@ -25,7 +25,7 @@ pub trait Frontend {
     fn available_bytes(&self) -> u64;
 
     /// Whether background tasks may change data now. False while writes are paused.
-    fn lets_change(&self) -> bool;
+    fn allows_background_writes(&self) -> bool;
 
     /// Offers a committed entry that this node proposed under `tag`. If it is a client batch, runs
     /// its commands, replies and returns true. The frontend then handles the effects, using
@@ -40,24 +40,24 @@ pub trait Frontend {
     fn state_replaced(&self);
 
     /// Retries parked requests, because a condition for serving them has changed.
-    fn look_again(&self);
+    fn retry_parked(&self);
 
     /// Copies the shard's replicated settings into the node's configuration. Returns the names of
     /// those that differed.
-    fn follow(&self, settings: &Settings) -> Vec<&'static str>;
+    fn sync_settings(&self, settings: &Settings) -> Vec<&'static str>;
 
     /// Proposes the open batch of client writes immediately.
     fn close_batch(&self);
 
     /// The set of slots served here has changed; see [`Shard::serves`](crate::Shard::serves).
-    fn slots_turned(&self);
+    fn on_ownership_change(&self);
 
     /// These slots have migrated to another shard, so changes to their keys are no longer visible
     /// here.
-    fn slots_left(&self, slots: &SlotSet);
+    fn on_slots_migrated(&self, slots: &SlotSet);
 
     /// Records a sample for the latency monitor.
-    fn note_latency(&self, event: &'static str, time: Duration);
+    fn record_latency(&self, event: &'static str, time: Duration);
 }
 
 /// The configuration directives that affect a replica.

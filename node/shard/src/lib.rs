@@ -32,8 +32,8 @@
 
 mod admission;
 mod budget;
-mod copying;
-mod dump;
+mod full_resync;
+mod import;
 mod eviction;
 mod expiry;
 mod frontend;
@@ -56,33 +56,33 @@ use quoris_cluster::Cluster;
 use quoris_consensus::{GroupHandle, GroupStatus, Proposal};
 pub use quoris_engine::VERSION as ENGINE_VERSION;
 use quoris_engine::{Engine, Interests, Rng};
-use quoris_world::journal::Journal;
+use quoris_world::event_log::EventLog;
 use quoris_world::{Clock, Entropy, Stop};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 pub use self::admission::Admission;
-pub use self::budget::{Budget, Chore, Spent};
-pub use self::copying::Copied;
-pub use self::dump::{Intake, NotTakenIn, RedisFiles, take_in};
+pub use self::budget::{Budget, BackgroundTask, StepStats};
+pub use self::full_resync::ResyncSnapshot;
+pub use self::import::{ReplicationImporter, ImportError, RedisFiles, import_rdb};
 pub use self::eviction::Eviction;
 pub use self::expiry::Expiry;
 pub use self::frontend::{Frontend, MemoryLimit, ShardOptions};
-use self::functions::Adopted;
-pub use self::loading::{Load, Loading, bytes_on_disk};
+use self::functions::FunctionChanges;
+pub use self::loading::{LoadingStatus, Loading, bytes_on_disk};
 pub use self::machine::{ShardMachine, empty_engine};
-use self::migration::Migrating;
-pub use self::migration::ShardArrivals;
+use self::migration::MigrationState;
+pub use self::migration::ShardMigrationHandler;
 pub use self::reclaim::Reclaim;
-pub use self::saves::{Job, Purpose, Record, Saves};
+pub use self::saves::{SaveJob, SaveKind, SaveStats, Saves};
 pub use self::settings::PendingSettings;
 pub use self::time::ResetTimeError;
 use self::time::ShardTime;
-pub use self::verify::Verifying;
+pub use self::verify::ReplicaVerifier;
 
 /// The wall clock is read again after this many milliseconds, and extrapolated from the monotonic
 /// clock in between.
-const CLOCK_TRUST_MS: u128 = 100;
+const CLOCK_CACHE_MS: u128 = 100;
 
 /// One replica of one shard. Confined to the node thread.
 pub struct Shard {
@@ -101,7 +101,7 @@ pub struct Shard {
     /// Progress of loading the data at startup.
     pub loading: Loading,
     /// State of replica verification.
-    pub verifying: Verifying,
+    pub verifier: ReplicaVerifier,
     /// Shard settings from this node's configuration that have not been replicated yet.
     pub pending_settings: PendingSettings,
     /// Start time in milliseconds since the Unix epoch.
@@ -109,19 +109,19 @@ pub struct Shard {
     group: RefCell<Option<GroupHandle>>,
     cluster: Rc<Cluster>,
     /// The highest engine version seen in an applied entry.
-    asked_version: Cell<u32>,
+    logged_version: Cell<u32>,
     frontend: RefCell<Option<Weak<dyn Frontend>>>,
-    adopted: Adopted,
-    migrating: Migrating,
-    is_copying: Cell<bool>,
+    function_changes: FunctionChanges,
+    migration: MigrationState,
+    is_writing_full_resync: Cell<bool>,
     time: ShardTime,
     /// The error of the last failed entry that a [`ReplicationImporter`] proposed.
     replay_error: Cell<Option<String>>,
     rng: RefCell<Rng>,
     clock: Rc<dyn Clock>,
-    journal: Rc<dyn Journal>,
+    event_log: Rc<dyn EventLog>,
     stop: Stop,
-    anchor: Cell<(Instant, u64)>,
+    clock_anchor: Cell<(Instant, u64)>,
 }
 
 /// Arguments of [`Shard::new`].
@@ -136,7 +136,7 @@ pub struct Parts {
     pub pending_settings: PendingSettings,
     pub clock: Rc<dyn Clock>,
     pub entropy: Rc<dyn Entropy>,
-    pub journal: Rc<dyn Journal>,
+    pub event_log: Rc<dyn EventLog>,
     /// Stops the node.
     pub stop: Stop,
 }
@@ -166,7 +166,7 @@ impl Counts {
 impl Shard {
     /// Creates a replica without a group. [`Shard::set_group`] attaches one.
     pub fn new(parts: Parts) -> Rc<Self> {
-        let Parts { engine, cluster, reclaim, pending_settings, clock, entropy, journal, stop } =
+        let Parts { engine, cluster, reclaim, pending_settings, clock, entropy, event_log: journal, stop } =
             parts;
         let now_ms = clock.unix_ms();
         Rc::new(Shard {
@@ -179,44 +179,44 @@ impl Shard {
             eviction: Eviction::default(),
             saves: Saves::new(now_ms),
             loading: Loading::new(),
-            verifying: Verifying::default(),
+            verifier: ReplicaVerifier::default(),
             pending_settings,
             started_ms: now_ms,
             group: RefCell::default(),
             cluster,
-            asked_version: Cell::new(0),
+            logged_version: Cell::new(0),
             frontend: RefCell::default(),
-            adopted: Adopted::default(),
-            is_copying: Cell::new(false),
-            migrating: Migrating::default(),
+            function_changes: FunctionChanges::default(),
+            is_writing_full_resync: Cell::new(false),
+            migration: MigrationState::default(),
             time: ShardTime::default(),
             replay_error: Cell::default(),
             rng: RefCell::new(Rng::new(entropy.next_u64())),
             clock,
-            journal,
+            event_log: journal,
             stop,
-            anchor: Cell::new((Instant::now(), now_ms)),
+            clock_anchor: Cell::new((Instant::now(), now_ms)),
         })
     }
 
     /// Must be called before any other method.
-    pub fn serve(&self, frontend: Weak<dyn Frontend>) {
+    pub fn set_frontend(&self, frontend: Weak<dyn Frontend>) {
         *self.frontend.borrow_mut() = Some(frontend);
     }
 
     /// Attaches the Raft group once it has started.
-    pub fn join(&self, group: GroupHandle) {
+    pub fn set_group(&self, group: GroupHandle) {
         *self.group.borrow_mut() = Some(group);
-        loading::snapshot_is_read(self);
+        loading::on_snapshot_loaded(self);
     }
 
     /// Detaches the group, so that the caller can shut it down.
-    pub fn leave(&self) -> Option<GroupHandle> {
+    pub fn take_group(&self) -> Option<GroupHandle> {
         self.group.take()
     }
 
     /// Spawns the background tasks. The group must have started.
-    pub fn tasks(self: &Rc<Self>, tasks: &mut JoinSet<()>) {
+    pub fn spawn_tasks(self: &Rc<Self>, tasks: &mut JoinSet<()>) {
         tasks.spawn_local(expiry::run(Rc::clone(self)));
         tasks.spawn_local(time::run(Rc::clone(self)));
         tasks.spawn_local(eviction::run(Rc::clone(self)));
@@ -256,41 +256,41 @@ impl Shard {
 
     /// Borrows the group, or returns `None` before it has started.
     #[inline]
-    pub fn joined(&self) -> Option<Ref<'_, GroupHandle>> {
+    pub fn try_group(&self) -> Option<Ref<'_, GroupHandle>> {
         Ref::filter_map(self.group.borrow(), Option::as_ref).ok()
     }
 
-    pub fn leads(&self) -> bool {
-        self.joined().is_some_and(|group| group.is_leader())
+    pub fn is_leader(&self) -> bool {
+        self.try_group().is_some_and(|group| group.is_leader())
     }
 
     /// Whether this node has lost state and has not caught up yet.
     pub fn is_recovering(&self) -> bool {
-        self.joined().is_some_and(|group| group.is_recovering())
+        self.try_group().is_some_and(|group| group.is_recovering())
     }
 
     /// Whether entries have to reach other nodes before they commit.
     pub fn has_followers(&self) -> bool {
-        self.joined().is_some_and(|group| group.has_other_voters())
+        self.try_group().is_some_and(|group| group.has_other_voters())
     }
 
     /// Whether this node may serve clients as the leader: its settings have been replicated, its
     /// state has not diverged, and it has joined its cluster and has not been removed.
     #[inline]
-    pub fn is_fit(&self) -> bool {
-        self.pending_settings.are_settled()
-            && !self.verifying.is_wrong()
-            && self.cluster.refusal().is_none()
+    pub fn can_serve(&self) -> bool {
+        self.pending_settings.is_empty()
+            && !self.verifier.has_diverged()
+            && self.cluster.membership_error().is_none()
     }
 
     /// Bytes of the log that are in memory.
     pub fn log_memory_bytes(&self) -> usize {
-        self.joined().map_or(0, |group| group.log_memory_bytes())
+        self.try_group().map_or(0, |group| group.log_memory_bytes())
     }
 
     /// Returns the group's status, or the default before it has started.
     pub fn status(&self) -> GroupStatus {
-        self.joined().map(|group| group.status()).unwrap_or_default()
+        self.try_group().map(|group| group.status()).unwrap_or_default()
     }
 
     /// Keys over all databases.
@@ -303,13 +303,13 @@ impl Shard {
     /// The wall clock at `now`, in milliseconds since the Unix epoch.
     #[inline]
     pub fn unix_ms(&self, now: Instant) -> u64 {
-        let (at, unix_ms) = self.anchor.get();
-        let passed = now.saturating_duration_since(at).as_millis();
-        if passed < CLOCK_TRUST_MS {
-            return unix_ms + passed as u64;
+        let (at, unix_ms) = self.clock_anchor.get();
+        let elapsed = now.saturating_duration_since(at).as_millis();
+        if elapsed < CLOCK_CACHE_MS {
+            return unix_ms + elapsed as u64;
         }
         let unix_ms = self.clock.unix_ms();
-        self.anchor.set((now, unix_ms));
+        self.clock_anchor.set((now, unix_ms));
         unix_ms
     }
 
@@ -318,10 +318,10 @@ impl Shard {
     /// latter lets a leader that restarted while other members are down keep the version.
     pub fn engine_version(&self) -> u32 {
         if let Ok(engine) = self.engine.try_borrow() {
-            let asked = engine.last_stamp().engine_version;
-            self.asked_version.set(self.asked_version.get().max(asked));
+            let logged = engine.last_stamp().engine_version;
+            self.logged_version.set(self.logged_version.get().max(logged));
         }
-        self.cluster.engine_version().max(self.asked_version.get())
+        self.cluster.engine_version().max(self.logged_version.get())
     }
 
     /// Proposes RESP-encoded commands as an entry with the given [tag](tags).
@@ -331,20 +331,20 @@ impl Shard {
 
     /// Like [`Shard::propose`], with a timestamp that [`Shard::now_ms`] has just returned.
     pub fn propose_at(&self, tag: u64, payload: Bytes, now_ms: u64) {
-        self.time.stamped(now_ms);
+        self.time.observe_stamp(now_ms);
         let seed = self.rng.borrow_mut().next_u64();
         let engine_version = self.engine_version();
         let stamp = quoris_consensus::Stamp { now_ms, seed, engine_version };
         self.counts.entries_proposed.set(self.counts.entries_proposed.get() + 1);
-        if let Some(group) = self.joined() {
+        if let Some(group) = self.try_group() {
             group.propose(Proposal { tag, stamp, payload });
         }
     }
 
     /// Reports that the proposal with `tag` was rejected or that its outcome is unknown.
     pub fn proposal_failed(&self, tag: u64) {
-        self.expiry.settled(Some(tag));
+        self.expiry.on_proposal_done(Some(tag));
         migration::lost(self, tag);
-        self.eviction.settled(Some(tag));
+        self.eviction.on_proposal_done(Some(tag));
     }
 }

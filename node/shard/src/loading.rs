@@ -10,28 +10,28 @@ use std::path::Path;
 use std::rc::Rc;
 use std::time::Duration;
 
-use quoris_consensus::{GroupStatus, Recovery};
+use quoris_consensus::{GroupStatus, LoadProgress};
 use quoris_storage::{Disk, OpenMode};
 use tokio::time::{Instant, sleep};
 
 use crate::Shard;
-use crate::dump::RedisFiles;
+use crate::import::RedisFiles;
 
 /// Up to this size, clients wait: loading takes about as long as reconnecting.
-const SHORT_BYTES: u64 = 16 << 20;
+const SILENT_LOAD_BYTES_MAX: u64 = 16 << 20;
 
-const LOOK: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Interval between progress messages in the server log.
-const TELL: Duration = Duration::from_secs(3);
+const REPORT_INTERVAL: Duration = Duration::from_secs(3);
 
 /// State of the loading phase.
 pub struct Loading {
     /// How much of the snapshot has been read.
-    pub recovery: Recovery,
+    pub progress: LoadProgress,
     since: Cell<Instant>,
     is_long: Cell<bool>,
-    refuses: Cell<bool>,
+    rejects_commands: Cell<bool>,
     stage: Cell<Stage>,
 }
 
@@ -41,42 +41,42 @@ enum Stage {
     Reading,
     /// The log is being applied up to this index, its end at startup.
     Applying(Option<u64>),
-    Over,
+    Done,
 }
 
 /// Loading progress as reported to the operator.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub struct Load {
+pub struct LoadingStatus {
     /// Bytes to load.
     pub total: u64,
     /// Bytes loaded so far.
     pub loaded: u64,
-    took: Duration,
+    elapsed: Duration,
 }
 
-impl Load {
+impl LoadingStatus {
     pub fn percent(&self) -> f64 {
         if self.total == 0 { 100.0 } else { self.loaded as f64 * 100.0 / self.total as f64 }
     }
 
     /// Estimated remaining time at the average rate so far.
-    pub fn left(&self) -> Duration {
+    pub fn eta(&self) -> Duration {
         let rest = (self.total - self.loaded) as f64 / self.loaded.max(1) as f64;
-        Duration::try_from_secs_f64(rest * self.took.as_secs_f64()).unwrap_or(Duration::MAX)
+        Duration::try_from_secs_f64(rest * self.elapsed.as_secs_f64()).unwrap_or(Duration::MAX)
     }
 
-    fn speed(&self) -> f64 {
-        self.loaded as f64 / 1e6 / self.took.as_secs_f64().max(0.001)
+    fn megabytes_per_second(&self) -> f64 {
+        self.loaded as f64 / 1e6 / self.elapsed.as_secs_f64().max(0.001)
     }
 }
 
 impl Loading {
     pub(crate) fn new() -> Self {
         Loading {
-            recovery: Recovery::default(),
+            progress: LoadProgress::default(),
             since: Cell::new(Instant::now()),
             is_long: Cell::new(false),
-            refuses: Cell::new(false),
+            rejects_commands: Cell::new(false),
             stage: Cell::new(Stage::Reading),
         }
     }
@@ -84,22 +84,22 @@ impl Loading {
     /// Starts loading up to `bytes` from disk. Returns true if that is large enough for `LOADING`
     /// errors.
     pub fn begin(&self, bytes: u64) -> bool {
-        self.recovery.expect(bytes);
-        let is_long = bytes > SHORT_BYTES;
+        self.progress.reset(bytes);
+        let is_long = bytes > SILENT_LOAD_BYTES_MAX;
         self.is_long.set(is_long);
-        self.refuses.set(is_long);
+        self.rejects_commands.set(is_long);
         is_long
     }
 
     /// Restarts the timer, so that the rate of the next phase is measured separately.
-    pub(crate) fn turn_to_next(&self) {
+    pub(crate) fn restart_timer(&self) {
         self.since.set(Instant::now());
     }
 
     /// Whether commands that need the data get a `LOADING` error.
     #[inline]
-    pub fn refuses(&self) -> bool {
-        self.refuses.get()
+    pub fn rejects_commands(&self) -> bool {
+        self.rejects_commands.get()
     }
 
     /// Whether the group has not started yet. Until then the owner of a key or channel is unknown.
@@ -108,20 +108,20 @@ impl Loading {
     }
 
     /// Returns the progress, or `None` once loading is complete.
-    pub fn now(&self, shard: &Shard) -> Option<Load> {
-        let total = self.recovery.total_bytes();
+    pub fn status(&self, shard: &Shard) -> Option<LoadingStatus> {
+        let total = self.progress.total_bytes();
         let group = shard.group.borrow();
         let loaded = match (self.stage.get(), &*group) {
-            (Stage::Over, _) => return None,
+            (Stage::Done, _) => return None,
             (Stage::Applying(end), Some(group)) => {
                 if is_applied(&group.status(), end) {
                     return None;
                 }
                 total.saturating_sub(group.unapplied_bytes())
             }
-            _ => self.recovery.read_bytes(),
+            _ => self.progress.read_bytes(),
         };
-        Some(Load { total, loaded: loaded.min(total), took: self.since.get().elapsed() })
+        Some(LoadingStatus { total, loaded: loaded.min(total), elapsed: self.since.get().elapsed() })
     }
 }
 
@@ -135,22 +135,22 @@ impl Loading {
     /// Reports progress until loading is complete.
     pub async fn run(shard: Rc<Shard>) {
         let loading = &shard.loading;
-        let (mut told, mut reported_bytes) = (Instant::now(), 0);
-        while let Some(load) = loading.now(&shard) {
+        let (mut reported_at, mut reported_bytes) = (Instant::now(), 0);
+        while let Some(status) = loading.status(&shard) {
             // Without a leader, nothing is applied and there is no progress to report.
-            if told.elapsed() >= TELL && load.loaded != reported_bytes {
-                (told, reported_bytes) = (Instant::now(), load.loaded);
-                tracing::info!(percent = %format_args!("{:.0}", load.percent()), total_mb = load.total / 1_000_000, mb_per_sec = %format_args!("{:.0}", load.speed()), eta_secs = load.left().as_secs(), "loading data");
+            if reported_at.elapsed() >= REPORT_INTERVAL && status.loaded != reported_bytes {
+                (reported_at, reported_bytes) = (Instant::now(), status.loaded);
+                tracing::info!(percent = %format_args!("{:.0}", status.percent()), total_mb = status.total / 1_000_000, mb_per_sec = %format_args!("{:.0}", status.megabytes_per_second()), eta_secs = status.eta().as_secs(), "loading data");
             }
-            sleep(LOOK).await;
+            sleep(POLL_INTERVAL).await;
             if let Some(group) = &*shard.group.borrow() {
                 // A follower redirects clients to the leader, or parks them while there is none.
-                let answers = group.is_leader() || !group.has_other_voters();
-                loading.refuses.set(loading.is_long.get() && answers);
+                let serves = group.is_leader() || !group.has_other_voters();
+                loading.rejects_commands.set(loading.is_long.get() && serves);
             }
         }
-        loading.stage.set(Stage::Over);
-        loading.refuses.set(false);
+        loading.stage.set(Stage::Done);
+        loading.rejects_commands.set(false);
         if loading.is_long.get() {
             tracing::info!(elapsed = ?loading.since.get().elapsed(), "data loaded");
         }
@@ -158,7 +158,7 @@ impl Loading {
 }
 
 /// Moves to the log replay stage once the group has started.
-pub(crate) fn snapshot_is_read(shard: &Shard) {
+pub(crate) fn on_snapshot_loaded(shard: &Shard) {
     let end = shard.group().status().last_index;
     shard.loading.stage.set(Stage::Applying(end));
 }

@@ -5,16 +5,16 @@ use std::rc::{Rc, Weak};
 use std::task::{Context, Poll};
 
 use anyhow::Context as _;
-use quoris_consensus::{Check, Committed, Load, LogPosition, Machine, Progress, Recovery};
+use quoris_consensus::{SnapshotVerifier, Committed, SnapshotLoader, LogPosition, StateMachine, SnapshotProgress, LoadProgress};
 use quoris_engine::effects::{Effect, Effects};
 use quoris_engine::snapshot::{Checker, Loader};
 use quoris_engine::{Engine, Seeds, Settings, Stamp, UnknownCommand};
 
-use crate::budget::Chore;
+use crate::budget::BackgroundTask;
 use crate::{Shard, expiry, functions, migration, settings, verify};
 
 /// One step of writing a snapshot.
-const SNAPSHOT: Chore = Chore::new("snapshot", 10_000);
+const SNAPSHOT: BackgroundTask = BackgroundTask::new("snapshot", 10_000);
 
 /// The engine as the shard's state machine.
 pub struct ShardMachine {
@@ -22,12 +22,12 @@ pub struct ShardMachine {
     shard: Weak<Shard>,
     applied: Option<LogPosition>,
     /// The error that has stopped this machine from applying entries.
-    defect: Option<String>,
+    fatal_error: Option<String>,
 }
 
 impl ShardMachine {
     pub fn new(shard: &Rc<Shard>) -> Self {
-        ShardMachine { shard: Rc::downgrade(shard), applied: None, defect: None }
+        ShardMachine { shard: Rc::downgrade(shard), applied: None, fatal_error: None }
     }
 
     fn shard(&self) -> Rc<Shard> {
@@ -40,37 +40,37 @@ impl ShardMachine {
     }
 }
 
-impl Machine for ShardMachine {
+impl StateMachine for ShardMachine {
     fn applied(&self) -> Option<LogPosition> {
         self.applied
     }
 
-    fn recovery(&self) -> Recovery {
-        self.shard().loading.recovery.clone()
+    fn load_progress(&self) -> LoadProgress {
+        self.shard().loading.progress.clone()
     }
 
-    fn poll_free(&mut self, cx: &mut Context<'_>) -> Poll<()> {
-        self.shard().frontend().poll_free(cx)
+    fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        self.shard().frontend().poll_ready(cx)
     }
 
-    fn defect(&self) -> Option<String> {
-        self.defect.clone()
+    fn fatal_error(&self) -> Option<String> {
+        self.fatal_error.clone()
     }
 
     fn apply(&mut self, entry: Committed<'_>) {
         let shard = self.shard();
         let known = shard.cluster().newest_version();
-        if self.defect.is_none() && entry.stamp.engine_version > known {
-            self.defect = Some(newer(entry.position, "behavior"));
+        if self.fatal_error.is_none() && entry.stamp.engine_version > known {
+            self.fatal_error = Some(upgrade_required(entry.position, "behavior"));
         }
-        if self.defect.is_some() {
+        if self.fatal_error.is_some() {
             return;
         }
         self.applied = Some(entry.position);
-        shard.expiry.settled(entry.tag);
-        shard.eviction.settled(entry.tag);
+        shard.expiry.on_proposal_done(entry.tag);
+        shard.eviction.on_proposal_done(entry.tag);
         let stamp = stamp_of(entry.stamp);
-        shard.time.stamped(stamp.now_ms);
+        shard.time.observe_stamp(stamp.now_ms);
         shard.engine.borrow_mut().enter_term(entry.position.term);
         if entry.tag.is_some_and(|tag| shard.frontend().apply(tag, stamp, entry.position)) {
             return;
@@ -85,7 +85,7 @@ impl Machine for ShardMachine {
         let failed = match outcome {
             Ok(failed) => failed,
             Err(UnknownCommand(name)) => {
-                self.defect = Some(newer(entry.position, &format!("command {name:?}")));
+                self.fatal_error = Some(upgrade_required(entry.position, &format!("command {name:?}")));
                 return;
             }
         };
@@ -106,44 +106,44 @@ impl Machine for ShardMachine {
         self.applied = Some(position);
     }
 
-    fn begin_image(&mut self, out: &mut Vec<u8>) -> Progress {
-        let Some(shard) = self.running() else { return Progress::Replaced };
-        if shard.verifying.is_wrong() {
-            return Progress::Busy;
+    fn begin_snapshot(&mut self, out: &mut Vec<u8>) -> SnapshotProgress {
+        let Some(shard) = self.running() else { return SnapshotProgress::Replaced };
+        if shard.verifier.has_diverged() {
+            return SnapshotProgress::Busy;
         }
         // A paused script borrows the engine.
-        let Ok(mut engine) = shard.engine.try_borrow_mut() else { return Progress::Busy };
+        let Ok(mut engine) = shard.engine.try_borrow_mut() else { return SnapshotProgress::Busy };
         if engine.is_digesting() {
-            shard.verifying.hurry();
-            return Progress::Busy;
+            shard.verifier.expedite();
+            return SnapshotProgress::Busy;
         }
-        if shard.is_copying() {
-            return Progress::Busy;
+        if shard.is_writing_full_resync() {
+            return SnapshotProgress::Busy;
         }
         if engine.is_writing_snapshot() {
             engine.write_snapshot(&mut Vec::new());
-            return Progress::Busy;
+            return SnapshotProgress::Busy;
         }
         engine.begin_snapshot(shard.frontend().options().compresses_snapshots);
-        written(engine.write_snapshot(out))
+        snapshot_progress(engine.write_snapshot(out))
     }
 
-    fn continue_image(&mut self, out: &mut Vec<u8>) -> Progress {
-        let Some(shard) = self.running() else { return Progress::Replaced };
-        if shard.verifying.is_wrong() {
-            return Progress::Busy;
+    fn continue_snapshot(&mut self, out: &mut Vec<u8>) -> SnapshotProgress {
+        let Some(shard) = self.running() else { return SnapshotProgress::Replaced };
+        if shard.verifier.has_diverged() {
+            return SnapshotProgress::Busy;
         }
         match shard.engine.try_borrow_mut() {
             Ok(mut engine) if engine.is_writing_snapshot() => {
                 let before = out.len();
                 shard.step(&SNAPSHOT, |work| {
-                    let goes_on = engine.write_snapshot(out);
-                    work.count_bytes(out.len() - before);
-                    written(goes_on)
+                    let has_more = engine.write_snapshot(out);
+                    work.charge_bytes(out.len() - before);
+                    snapshot_progress(has_more)
                 })
             }
-            Ok(_) => Progress::Replaced,
-            Err(_) => Progress::Busy,
+            Ok(_) => SnapshotProgress::Replaced,
+            Err(_) => SnapshotProgress::Busy,
         }
     }
 
@@ -152,18 +152,18 @@ impl Machine for ShardMachine {
         shard.is_some_and(|it| it.engine.try_borrow().is_ok_and(|engine| engine.is_inside_record()))
     }
 
-    fn check(&self) -> Option<Box<dyn Check>> {
+    fn verifier(&self) -> Option<Box<dyn SnapshotVerifier>> {
         Some(Box::new(EngineCheck(Checker::new(self.running()?.check_buffer_bytes()))))
     }
 
-    fn loader(&self) -> Box<dyn Load> {
-        Box::new(EngineLoader(Loader::of_state()))
+    fn loader(&self) -> Box<dyn SnapshotLoader> {
+        Box::new(EngineLoader(Loader::headerless()))
     }
 
     fn restore(
         &mut self,
         position: Option<LogPosition>,
-        loaded: Box<dyn Load>,
+        loaded: Box<dyn SnapshotLoader>,
     ) -> anyhow::Result<()> {
         let loaded: Box<dyn Any> = loaded;
         let loaded = loaded.downcast::<EngineLoader>().expect("the loader was created by this machine");
@@ -173,8 +173,8 @@ impl Machine for ShardMachine {
         shard.time.reset(restored.last_stamp().now_ms);
         let replaced = shard.engine.replace(restored);
         shard.reclaim.free(vec![replaced.into_garbage()]);
-        shard.follow_settings();
-        shard.adopted.announce();
+        shard.sync_settings();
+        shard.function_changes.notify();
         shard.slots_changed();
         shard.frontend().state_replaced();
         self.applied = position;
@@ -182,24 +182,24 @@ impl Machine for ShardMachine {
     }
 }
 
-fn written(goes_on: bool) -> Progress {
-    if goes_on { Progress::More } else { Progress::Complete }
+fn snapshot_progress(has_more: bool) -> SnapshotProgress {
+    if has_more { SnapshotProgress::More } else { SnapshotProgress::Complete }
 }
 
 /// Loads a snapshot into a new engine, possibly on another thread.
 struct EngineLoader(Loader);
 
-impl Load for EngineLoader {
-    fn take(&mut self, bytes: &[u8]) -> anyhow::Result<()> {
-        self.0.take(bytes).context("read the snapshot")
+impl SnapshotLoader for EngineLoader {
+    fn feed(&mut self, bytes: &[u8]) -> anyhow::Result<()> {
+        self.0.push(bytes).context("read the snapshot")
     }
 }
 
 struct EngineCheck(Checker);
 
-impl Check for EngineCheck {
-    fn take(&mut self, piece: &[u8], is_inside_record: bool) -> anyhow::Result<()> {
-        Ok(self.0.take(piece, is_inside_record)?)
+impl SnapshotVerifier for EngineCheck {
+    fn feed(&mut self, chunk: &[u8], is_inside_record: bool) -> anyhow::Result<()> {
+        Ok(self.0.push(chunk, is_inside_record)?)
     }
 
     fn finish(self: Box<Self>) -> anyhow::Result<()> {
@@ -212,7 +212,7 @@ pub fn empty_engine(hash_seed: [u8; 16]) -> Engine {
 }
 
 /// The error for an entry that only a newer release can apply.
-fn newer(position: LogPosition, what: &str) -> String {
+fn upgrade_required(position: LogPosition, what: &str) -> String {
     format!(
         "entry {position} asks for a {what} that this release does not know: start a newer release \
          on this data directory; nothing is lost"
@@ -227,7 +227,7 @@ fn stamp_of(stamp: quoris_consensus::Stamp) -> Stamp {
 impl Shard {
     /// Adds an entry's effects to the statistics, and frees the values that it removed.
     #[inline]
-    pub fn count(&self, effects: &mut Effects) {
+    pub fn record_effects(&self, effects: &mut Effects) {
         let counts = &self.counts;
         counts.changes.set(counts.changes.get() + effects.changes);
         counts.expired_keys.set(counts.expired_keys.get() + effects.expired);
@@ -237,17 +237,17 @@ impl Shard {
     }
 
     /// Handles an effect that concerns the replica itself. Effects for clients are ignored here.
-    pub fn obey(&self, effect: &Effect, tag: Option<u64>, stamp: Stamp) {
+    pub fn handle_effect(&self, effect: &Effect, tag: Option<u64>, stamp: Stamp) {
         match effect {
-            Effect::Functions => self.adopted.announce(),
-            Effect::Verify => self.verifying.ask(),
+            Effect::Functions => self.function_changes.notify(),
+            Effect::Verify => self.verifier.request(),
             Effect::Settings => settings::changed(self, tag, stamp.now_ms),
             Effect::Slots => self.slots_changed(),
             Effect::Touched { .. }
             | Effect::Ready { .. }
             | Effect::Flushed { .. }
             | Effect::Notify { .. }
-            | Effect::Feed
+            | Effect::ReplicationStream
             | Effect::Publish { .. } => {}
         }
     }

@@ -14,17 +14,17 @@ use quoris_consensus::Offload;
 
 /// Capacity of the queue. When it is full, the node thread frees values itself, so that memory
 /// cannot grow without bound.
-const WAITING_MAX: usize = 4096;
+const QUEUE_CAPACITY: usize = 4096;
 
 /// Handle to the lazy-free thread.
 pub struct Reclaim {
-    queue: Option<SyncSender<Load>>,
+    queue: Option<SyncSender<FreeJob>>,
     counts: Arc<Counts>,
 }
 
 /// A batch of values to drop.
-struct Load {
-    things: Box<dyn Send>,
+struct FreeJob {
+    values: Box<dyn Send>,
     count: u64,
 }
 
@@ -33,7 +33,7 @@ struct Counts {
     pending: AtomicU64,
     freed: AtomicU64,
     /// Value of `freed` at the last reset.
-    forgotten: AtomicU64,
+    freed_at_reset: AtomicU64,
 }
 
 impl Reclaim {
@@ -48,30 +48,30 @@ impl Reclaim {
         if offload == Offload::Inline {
             return Ok(Reclaim { queue: None, counts });
         }
-        let (queue, loads) = sync_channel::<Load>(WAITING_MAX);
+        let (queue, jobs) = sync_channel::<FreeJob>(QUEUE_CAPACITY);
         let shared = Arc::clone(&counts);
         std::thread::Builder::new().name("quoris-reclaim".to_owned()).spawn(move || {
-            loads.into_iter().for_each(|load| shared.free(load));
+            jobs.into_iter().for_each(|job| shared.free(job));
         })?;
         Ok(Reclaim { queue: Some(queue), counts })
     }
 
     /// Drops `values` in the background if possible, and immediately otherwise.
-    pub fn free<T: Send + 'static>(&self, things: Vec<T>) {
-        if things.is_empty() {
+    pub fn free<T: Send + 'static>(&self, values: Vec<T>) {
+        if values.is_empty() {
             return;
         }
-        let load = Load { count: things.len() as u64, things: Box::new(things) };
-        self.counts.pending.fetch_add(load.count, Relaxed);
-        let left = match &self.queue {
-            None => Some(load),
-            Some(queue) => match queue.try_send(load) {
+        let job = FreeJob { count: values.len() as u64, values: Box::new(values) };
+        self.counts.pending.fetch_add(job.count, Relaxed);
+        let unqueued = match &self.queue {
+            None => Some(job),
+            Some(queue) => match queue.try_send(job) {
                 Ok(()) => None,
-                Err(TrySendError::Full(load) | TrySendError::Disconnected(load)) => Some(load),
+                Err(TrySendError::Full(job) | TrySendError::Disconnected(job)) => Some(job),
             },
         };
-        if let Some(load) = left {
-            self.counts.free(load);
+        if let Some(job) = unqueued {
+            self.counts.free(job);
         }
     }
 
@@ -82,19 +82,19 @@ impl Reclaim {
 
     /// Number of values dropped since startup or the last reset.
     pub fn freed(&self) -> u64 {
-        self.counts.freed.load(Relaxed) - self.counts.forgotten.load(Relaxed)
+        self.counts.freed.load(Relaxed) - self.counts.freed_at_reset.load(Relaxed)
     }
 
-    pub fn forget(&self) {
-        self.counts.forgotten.store(self.counts.freed.load(Relaxed), Relaxed);
+    pub fn reset_stats(&self) {
+        self.counts.freed_at_reset.store(self.counts.freed.load(Relaxed), Relaxed);
     }
 }
 
 impl Counts {
-    fn free(&self, load: Load) {
-        drop(load.things);
-        self.pending.fetch_sub(load.count, Relaxed);
-        self.freed.fetch_add(load.count, Relaxed);
+    fn free(&self, job: FreeJob) {
+        drop(job.values);
+        self.pending.fetch_sub(job.count, Relaxed);
+        self.freed.fetch_add(job.count, Relaxed);
     }
 }
 
@@ -106,32 +106,32 @@ mod tests {
     use super::*;
 
     /// Reports the thread on which it is dropped.
-    struct Teller(Sender<Thread>);
+    struct DropProbe(Sender<Thread>);
 
-    impl Drop for Teller {
+    impl Drop for DropProbe {
         fn drop(&mut self) {
             self.0.send(current()).expect("the test listens");
         }
     }
 
     #[test]
-    fn big_things_are_dropped_on_the_thread() {
+    fn values_are_dropped_on_the_background_thread() {
         let reclaim = Reclaim::start(Offload::Threads).expect("a thread");
-        let (tell, told) = channel();
-        reclaim.free(vec![Teller(tell.clone()), Teller(tell.clone())]);
+        let (sender, receiver) = channel();
+        reclaim.free(vec![DropProbe(sender.clone()), DropProbe(sender.clone())]);
         for _ in 0..2 {
-            assert_eq!(told.recv().expect("it was dropped").name(), Some("quoris-reclaim"));
+            assert_eq!(receiver.recv().expect("it was dropped").name(), Some("quoris-reclaim"));
         }
         // The thread may not have counted yet.
         assert_eq!(reclaim.pending() + reclaim.freed(), 2);
     }
 
     #[test]
-    fn without_threads_they_are_dropped_at_once() {
+    fn inline_mode_drops_immediately() {
         let reclaim = Reclaim::start(Offload::Inline).expect("no thread");
-        let (tell, told) = channel();
-        reclaim.free(vec![Teller(tell)]);
-        assert_eq!(told.try_recv().expect("it was dropped").id(), current().id());
+        let (sender, receiver) = channel();
+        reclaim.free(vec![DropProbe(sender)]);
+        assert_eq!(receiver.try_recv().expect("it was dropped").id(), current().id());
         assert_eq!((reclaim.pending(), reclaim.freed()), (0, 1));
     }
 }

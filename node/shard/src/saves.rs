@@ -9,17 +9,17 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use quoris_consensus::LogPosition;
-use quoris_world::journal::Event;
+use quoris_world::event_log::Event;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep};
 
 use crate::Shard;
 
-const LOOK: Duration = Duration::from_millis(2);
+const POLL_INTERVAL: Duration = Duration::from_millis(2);
 
 /// The kind of command that requested a snapshot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Purpose {
+pub enum SaveKind {
     /// `SAVE` and `BGSAVE`.
     Save,
     /// `BGREWRITEAOF`.
@@ -28,19 +28,19 @@ pub enum Purpose {
 
 /// A requested snapshot in progress.
 #[derive(Clone, Copy, Debug)]
-pub struct Job {
-    pub purpose: Purpose,
+pub struct SaveJob {
+    pub kind: SaveKind,
     /// Start time.
     pub since: Instant,
 }
 
 /// Statistics of the snapshots of one kind.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Record {
+pub struct SaveStats {
     /// Number of successful snapshots.
     pub count: u64,
     /// Duration of the last requested snapshot.
-    pub took: Option<Duration>,
+    pub last_duration: Option<Duration>,
     /// Whether the last one failed.
     pub failed: bool,
 }
@@ -54,16 +54,16 @@ struct Newest {
 
 /// State of a node's snapshot commands.
 pub struct Saves {
-    job: Cell<Option<Job>>,
-    next: Cell<Option<Purpose>>,
-    asked: Notify,
+    job: Cell<Option<SaveJob>>,
+    scheduled: Cell<Option<SaveKind>>,
+    requested: Notify,
     ended: watch::Sender<u64>,
-    saved: Cell<Record>,
-    rewritten: Cell<Record>,
+    saved: Cell<SaveStats>,
+    rewritten: Cell<SaveStats>,
     /// `None` until the first check.
     newest: Cell<Option<Newest>>,
     saved_ms: Cell<u64>,
-    changes_then: Cell<u64>,
+    changes_at_save: Cell<u64>,
 }
 
 impl Saves {
@@ -71,36 +71,36 @@ impl Saves {
     pub fn new(started_ms: u64) -> Self {
         Saves {
             job: Cell::default(),
-            next: Cell::default(),
-            asked: Notify::new(),
+            scheduled: Cell::default(),
+            requested: Notify::new(),
             ended: watch::channel(0).0,
             saved: Cell::default(),
             rewritten: Cell::default(),
             newest: Cell::default(),
             saved_ms: Cell::new(started_ms),
-            changes_then: Cell::new(0),
+            changes_at_save: Cell::new(0),
         }
     }
 
     /// The requested snapshot in progress, if any.
-    pub fn job(&self) -> Option<Job> {
+    pub fn job(&self) -> Option<SaveJob> {
         self.job.get()
     }
 
     /// The snapshot that is scheduled to follow the current one.
-    pub fn next(&self) -> Option<Purpose> {
-        self.next.get()
+    pub fn scheduled(&self) -> Option<SaveKind> {
+        self.scheduled.get()
     }
 
     /// Starts a snapshot. None may be in progress.
-    pub fn begin(&self, purpose: Purpose) {
-        self.job.set(Some(Job { purpose, since: Instant::now() }));
-        self.asked.notify_one();
+    pub fn begin(&self, kind: SaveKind) {
+        self.job.set(Some(SaveJob { kind, since: Instant::now() }));
+        self.requested.notify_one();
     }
 
     /// Schedules a snapshot to start after the current one.
-    pub fn schedule(&self, purpose: Purpose) {
-        self.next.set(Some(purpose));
+    pub fn schedule(&self, kind: SaveKind) {
+        self.scheduled.set(Some(kind));
     }
 
     /// Subscribes to the count of finished requests, successful or not.
@@ -108,14 +108,14 @@ impl Saves {
         self.ended.subscribe()
     }
 
-    pub fn record(&self, purpose: Purpose) -> Record {
-        self.records(purpose).get()
+    pub fn stats(&self, kind: SaveKind) -> SaveStats {
+        self.stats_cell(kind).get()
     }
 
-    fn records(&self, purpose: Purpose) -> &Cell<Record> {
-        match purpose {
-            Purpose::Save => &self.saved,
-            Purpose::Rewrite => &self.rewritten,
+    fn stats_cell(&self, kind: SaveKind) -> &Cell<SaveStats> {
+        match kind {
+            SaveKind::Save => &self.saved,
+            SaveKind::Rewrite => &self.rewritten,
         }
     }
 
@@ -125,40 +125,40 @@ impl Saves {
     }
 
     /// Value of the change counter at the newest snapshot.
-    pub fn changes_then(&self) -> u64 {
-        self.changes_then.get()
+    pub fn changes_at_save(&self) -> u64 {
+        self.changes_at_save.get()
     }
 
     /// Checks whether the shard has taken an automatic snapshot since the last call, and records it
     /// if so.
-    pub fn look(&self, newest: Option<LogPosition>, now_ms: u64, changes: u64) -> bool {
+    pub fn detect_automatic_snapshot(&self, newest: Option<LogPosition>, now_ms: u64, changes: u64) -> bool {
         let newest = Newest { index: newest.map(|position| position.index) };
         let before = self.newest.replace(Some(newest));
         let is_new = before.is_some_and(|before| before < newest) && self.job.get().is_none();
         if is_new {
-            self.count(Purpose::Save, None);
-            self.note(now_ms, changes);
+            self.count(SaveKind::Save, None);
+            self.set_last_save(now_ms, changes);
         }
         is_new
     }
 
-    fn count(&self, purpose: Purpose, took: Option<Duration>) {
-        let Record { count, took: before, .. } = self.record(purpose);
-        let record = Record { count: count + 1, took: took.or(before), failed: false };
-        self.records(purpose).set(record);
+    fn count(&self, kind: SaveKind, took: Option<Duration>) {
+        let SaveStats { count, last_duration: before, .. } = self.stats(kind);
+        let stats = SaveStats { count: count + 1, last_duration: took.or(before), failed: false };
+        self.stats_cell(kind).set(stats);
     }
 
-    fn note(&self, now_ms: u64, changes: u64) {
+    fn set_last_save(&self, now_ms: u64, changes: u64) {
         self.saved_ms.set(now_ms);
-        self.changes_then.set(changes);
+        self.changes_at_save.set(changes);
     }
 
-    fn end(&self, job: Job) {
+    fn end(&self, job: SaveJob) {
         self.job.set(None);
-        if let Some(purpose) = self.next.take() {
-            self.begin(purpose);
+        if let Some(kind) = self.scheduled.take() {
+            self.begin(kind);
         }
-        tracing::info!(kind = ?job.purpose, elapsed = ?job.since.elapsed(), "snapshot request finished");
+        tracing::info!(kind = ?job.kind, elapsed = ?job.since.elapsed(), "snapshot request finished");
         self.ended.send_modify(|count| *count += 1);
     }
 }
@@ -167,20 +167,20 @@ impl Saves {
 pub(crate) async fn run(shard: Rc<Shard>) {
     let saves = &shard.saves;
     loop {
-        saves.asked.notified().await;
+        saves.requested.notified().await;
         let Some(job) = saves.job() else { continue };
         let changes = shard.counts.changes.get();
         if shard.take_snapshot().await {
             let index = shard.group().status().snapshot.map(|position| position.index);
             saves.newest.set(Some(Newest { index }));
-            saves.count(job.purpose, Some(job.since.elapsed()));
-            saves.note(shard.unix_ms(Instant::now()), changes);
+            saves.count(job.kind, Some(job.since.elapsed()));
+            saves.set_last_save(shard.unix_ms(Instant::now()), changes);
             let took_ms = Some(job.since.elapsed().as_millis() as u64);
-            shard.journal.note(Event::SnapshotTaken { index: index.unwrap_or(0), took_ms });
+            shard.event_log.record(Event::SnapshotTaken { index: index.unwrap_or(0), took_ms });
         } else {
-            shard.journal.note(Event::SnapshotFailed);
-            let failed = Record { failed: true, ..saves.record(job.purpose) };
-            saves.records(job.purpose).set(failed);
+            shard.event_log.record(Event::SnapshotFailed);
+            let failed = SaveStats { failed: true, ..saves.stats(job.kind) };
+            saves.stats_cell(job.kind).set(failed);
         }
         saves.end(job);
     }
@@ -194,25 +194,25 @@ impl Shard {
         let group = self.group();
         let index = |position: Option<LogPosition>| position.map(|position| position.index);
         let wanted = index(group.status().applied);
-        let failures = group.saving().failures;
+        let failures = group.snapshot_status().failures;
         loop {
             let status = group.status();
             if index(status.snapshot) >= wanted {
                 return true;
             }
-            let saving = group.saving();
-            if status.standing.fault.is_some() || saving.failures > failures {
+            let snapshot_status = group.snapshot_status();
+            if status.raft_state.fault.is_some() || snapshot_status.failures > failures {
                 return false;
             }
             // A snapshot in progress may have started too early, in which case another is triggered
             // after it.
-            if saving.since.is_none()
+            if snapshot_status.since.is_none()
                 && let Err(error) = group.trigger_snapshot().await
             {
                 tracing::error!(%error, "failed to trigger a snapshot");
                 return false;
             }
-            sleep(LOOK).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 }

@@ -31,12 +31,12 @@ use crate::tags::SETTINGS;
 
 /// Interval at which the proposal is repeated. It may have been lost if this node lost and regained
 /// leadership.
-const AGAIN: Duration = Duration::from_secs(1);
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Shard settings from this node's configuration that have not been replicated yet.
 pub struct PendingSettings {
-    open: RefCell<Vec<(&'static str, String)>>,
-    settled: Notify,
+    values: RefCell<Vec<(&'static str, String)>>,
+    cleared: Notify,
 }
 
 impl PendingSettings {
@@ -44,62 +44,62 @@ impl PendingSettings {
     /// topology.
     pub fn new(given: impl Fn(&str) -> Option<String>, is_single_shard: bool) -> Self {
         let given = |name| Some((name, given(name)?));
-        let mut open: Vec<_> = Settings::NAMES.into_iter().filter_map(given).collect();
+        let mut values: Vec<_> = Settings::NAMES.into_iter().filter_map(given).collect();
         if !is_single_shard {
-            open.push((Settings::SEVERAL_SHARDS, "yes".to_owned()));
+            values.push((Settings::SEVERAL_SHARDS, "yes".to_owned()));
         }
-        PendingSettings { open: RefCell::new(open), settled: Notify::new() }
+        PendingSettings { values: RefCell::new(values), cleared: Notify::new() }
     }
 
     /// Also discards the data of a full sync that a crash interrupted. For a standalone node.
     #[must_use]
     pub fn discarding_incomplete_sync(mut self) -> Self {
-        self.open.get_mut().push((Settings::SYNC_INCOMPLETE, "no".to_owned()));
+        self.values.get_mut().push((Settings::SYNC_INCOMPLETE, "no".to_owned()));
         self
     }
 
     /// Whether no settings are pending, so that a leader may serve.
     #[inline]
-    pub fn are_settled(&self) -> bool {
-        self.open.borrow().is_empty()
+    pub fn is_empty(&self) -> bool {
+        self.values.borrow().is_empty()
     }
 
     /// The payload that applies them to `settings`, if they differ.
     pub(crate) fn payload_for(&self, settings: &Settings) -> Option<Bytes> {
-        payload(&self.open.borrow(), settings)
+        payload(&self.values.borrow(), settings)
     }
 
-    fn drop_all(&self) {
-        self.open.borrow_mut().clear();
-        self.settled.notify_one();
+    fn clear(&self) {
+        self.values.borrow_mut().clear();
+        self.cleared.notify_one();
     }
 }
 
 /// Proposes the pending settings once this node is the leader. Runs until dropped.
 pub(crate) async fn run(shard: Rc<Shard>) {
-    let mut standing = shard.group().watch();
+    let mut raft_state = shard.group().watch();
     loop {
-        while shard.group().is_leader() && !shard.pending_settings.are_settled() {
+        while shard.group().is_leader() && !shard.pending_settings.is_empty() {
             // The shard's current settings are known only after the log has been applied.
             if shard.group().renew_lease().await.is_err() {
                 break;
             }
             let payload =
-                payload(&shard.pending_settings.open.borrow(), shard.engine.borrow().settings());
+                payload(&shard.pending_settings.values.borrow(), shard.engine.borrow().settings());
             match payload {
                 Some(payload) => shard.propose(SETTINGS, payload),
-                None => shard.pending_settings.drop_all(),
+                None => shard.pending_settings.clear(),
             }
             // The loop condition checks the result.
-            let _ = timeout(AGAIN, shard.pending_settings.settled.notified()).await;
+            let _ = timeout(RETRY_INTERVAL, shard.pending_settings.cleared.notified()).await;
         }
         if shard.group().is_leader() {
-            shard.frontend().look_again();
-        } else if !shard.cluster().is_alone() {
+            shard.frontend().retry_parked();
+        } else if !shard.cluster().is_single_node() {
             // Revert local changes that were never committed.
-            follow(&shard);
+            sync_config(&shard);
         }
-        if standing.changed().await.is_err() {
+        if raft_state.changed().await.is_err() {
             return;
         }
     }
@@ -107,80 +107,80 @@ pub(crate) async fn run(shard: Rc<Shard>) {
 
 /// Copies the replicated settings into the node's configuration, and returns the names that
 /// differed.
-fn follow(shard: &Shard) -> Vec<&'static str> {
+fn sync_config(shard: &Shard) -> Vec<&'static str> {
     let engine = shard.engine.borrow();
-    shard.frontend().follow(engine.settings())
+    shard.frontend().sync_settings(engine.settings())
 }
 
 impl Shard {
     /// Overwrites the node's configuration with the shard's replicated settings.
-    pub fn follow_settings(&self) {
-        follow(self);
+    pub fn sync_settings(&self) {
+        sync_config(self);
     }
 }
 
 /// Handles a change of settings by an entry that was stamped at `stamped_ms`.
 pub(crate) fn changed(shard: &Shard, tag: Option<u64>, stamped_ms: u64) {
-    let news = follow(shard);
+    let changed_names = sync_config(shard);
     if tag == Some(SETTINGS) {
-        shard.pending_settings.drop_all();
+        shard.pending_settings.clear();
     } else if stamped_ms > shard.started_ms {
         // A change made after this node read its file overrides the pending value.
-        shard.pending_settings.open.borrow_mut().retain(|(wished, _)| !news.contains(wished));
+        shard.pending_settings.values.borrow_mut().retain(|(name, _)| !changed_names.contains(name));
     }
 }
 
 /// Drops the pending settings if their entry was applied without taking effect.
 pub(crate) fn applied(shard: &Shard, tag: Option<u64>) {
-    if tag == Some(SETTINGS) && !shard.pending_settings.are_settled() {
-        let open = shard.pending_settings.open.borrow();
-        tracing::warn!(settings = ?open, "the shard rejected settings from this node's configuration");
-        drop(open);
-        shard.pending_settings.drop_all();
+    if tag == Some(SETTINGS) && !shard.pending_settings.is_empty() {
+        let values = shard.pending_settings.values.borrow();
+        tracing::warn!(settings = ?values, "the shard rejected settings from this node's configuration");
+        drop(values);
+        shard.pending_settings.clear();
     }
 }
 
 /// Builds the entry that applies `pending` to `settings`, or returns `None` if nothing would
 /// change.
-fn payload(wishes: &[(&'static str, String)], settings: &Settings) -> Option<Bytes> {
-    let mut words: Vec<&[u8]> = vec![b"quoris.setting"];
-    for (name, value) in wishes {
-        let mut granted = settings.clone();
-        if !granted.set(name, value) || granted == *settings {
+fn payload(pending: &[(&'static str, String)], settings: &Settings) -> Option<Bytes> {
+    let mut args: Vec<&[u8]> = vec![b"quoris.setting"];
+    for (name, value) in pending {
+        let mut updated = settings.clone();
+        if !updated.set(name, value) || updated == *settings {
             continue;
         }
-        words.extend([name.as_bytes(), value.as_bytes()]);
+        args.extend([name.as_bytes(), value.as_bytes()]);
     }
     let mut out = Vec::new();
-    if words.contains(&Settings::SYNC_INCOMPLETE.as_bytes()) {
+    if args.contains(&Settings::SYNC_INCOMPLETE.as_bytes()) {
         tracing::warn!("discarding the partial data of an interrupted REPLICAOF full sync");
-        out = crate::dump::intake::clear(false);
+        out = crate::import::replication::clear(false);
     }
-    encode_command(&mut out, words.iter().copied());
-    (words.len() > 1).then(|| out.into())
+    encode_command(&mut out, args.iter().copied());
+    (args.len() > 1).then(|| out.into())
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn wishes(given: &[(&str, &str)], is_single_shard: bool) -> Vec<(&'static str, String)> {
+    fn pending_for(given: &[(&str, &str)], is_single_shard: bool) -> Vec<(&'static str, String)> {
         let find = |name: &str| given.iter().find(|(one, _)| *one == name);
         let given = |name: &str| find(name).map(|(_, value)| (*value).to_owned());
-        PendingSettings::new(given, is_single_shard).open.into_inner()
+        PendingSettings::new(given, is_single_shard).values.into_inner()
     }
 
     #[test]
-    fn several_shards_are_a_wish_too() {
-        let payload = payload(&wishes(&[], false), &Settings::default());
+    fn multi_shard_topology_adds_a_pending_setting() {
+        let payload = payload(&pending_for(&[], false), &Settings::default());
         let payload = payload.expect("one shard is the default");
         assert!(String::from_utf8_lossy(&payload).contains("several-shards\r\n$3\r\nyes\r\n"));
-        assert!(wishes(&[("maxclients", "77")], true).is_empty(), "maxclients is not a shard setting");
+        assert!(pending_for(&[("maxclients", "77")], true).is_empty(), "maxclients is not a shard setting");
     }
 
     #[test]
-    fn only_what_differs_is_proposed() {
-        let given = wishes(&[("set-max-intset-entries", "512"), ("databases", "4")], true);
+    fn only_differing_settings_are_proposed() {
+        let given = pending_for(&[("set-max-intset-entries", "512"), ("databases", "4")], true);
         let payload = payload(&given, &Settings::default()).expect("16 databases are the default");
         let expected = "*3\r\n$14\r\nquoris.setting\r\n$9\r\ndatabases\r\n$1\r\n4\r\n";
         assert_eq!(String::from_utf8_lossy(&payload), expected);

@@ -15,10 +15,10 @@ pub const SETTINGS: u64 = u64::MAX;
 /// Installs the cluster's function libraries.
 pub const FUNCTIONS: u64 = u64::MAX - 1;
 /// Removes keys that `MIGRATE` has transferred to another server.
-pub const DEPARTED: u64 = u64::MAX - 2;
+pub const MIGRATED_KEYS: u64 = u64::MAX - 2;
 /// Evicts keys, or replicates the out-of-memory state.
 pub const EVICTION: u64 = u64::MAX - 4;
 /// Propagates a command to Redis replicas.
-pub const TOLD: u64 = u64::MAX - 5;
+pub const PROPAGATION: u64 = u64::MAX - 5;
 /// Starts a round of replica verification.
 pub const VERIFY: u64 = u64::MAX - 3;

@@ -22,7 +22,7 @@ use quoris_engine::version::TIME_RESET;
 use quoris_resp::encode_command;
 use tokio::time::{Instant, sleep};
 
-use crate::migration::Fate;
+use crate::migration::ProposalOutcome;
 use crate::{Shard, expiry};
 
 /// How often the leader compares its clock with the quorum's while the shard is idle.
@@ -81,7 +81,7 @@ impl Shard {
     pub fn now_ms(&self) -> u64 {
         let now = Instant::now();
         let own_ms = self.unix_ms(now);
-        let correction_ms = match self.joined().filter(|group| group.is_leader()) {
+        let correction_ms = match self.try_group().filter(|group| group.is_leader()) {
             Some(group) => match group.clock_skew(own_ms) {
                 Some(skew) => skew.correction_ms(),
                 // A new leader can trust neither its clock nor the timestamps that it has applied,
@@ -97,7 +97,7 @@ impl Shard {
 
     /// How this node's clock compares with those of the other voters; `None` unless it leads.
     pub fn clock_skew(&self) -> Option<ClockSkew> {
-        self.joined()?.clock_skew(self.unix_ms(Instant::now()))
+        self.try_group()?.clock_skew(self.unix_ms(Instant::now()))
     }
 
     /// By how many milliseconds shard time is ahead of this node's clock (on a leader: of the
@@ -112,7 +112,7 @@ impl Shard {
     /// Commits the current shard time with an empty entry and waits until that is applied. On `true`,
     /// this node was the leader after the call began, and everything due by then has expired for good.
     pub async fn commit_time(&self) -> bool {
-        self.put(Bytes::new()).await == Fate::Done
+        self.propose_and_wait(Bytes::new()).await == ProposalOutcome::Applied
     }
 
     /// Sets shard time back to the leader's clock and returns by how many milliseconds. Keys that have
@@ -133,7 +133,7 @@ impl Shard {
         let _resetting = Resetting(&self.time);
         let term = self.group().term();
         let check = |is_done: bool| {
-            let leads = is_done && self.leads() && self.group().term() == term;
+            let leads = is_done && self.is_leader() && self.group().term() == term;
             if leads { Ok(()) } else { Err(ResetTimeError::LeadershipLost) }
         };
         check(self.commit_time().await)?;
@@ -143,9 +143,9 @@ impl Shard {
         }
         check(expiry::remove_all(self, applied_ms).await)?;
         let (now_ms, mut payload) = (self.now_ms(), Vec::new());
-        let words = ["quoris.resettime", &now_ms.to_string()];
-        encode_command(&mut payload, words.into_iter().map(str::as_bytes));
-        if self.put(payload.into()).await != Fate::Done {
+        let args = ["quoris.resettime", &now_ms.to_string()];
+        encode_command(&mut payload, args.into_iter().map(str::as_bytes));
+        if self.propose_and_wait(payload.into()).await != ProposalOutcome::Applied {
             return Err(ResetTimeError::LeadershipLost);
         }
         let back_ms = applied_ms.saturating_sub(now_ms);
@@ -171,7 +171,7 @@ impl Shard {
                 source_ms.abs_diff(own_ms)
             ));
         }
-        self.time.stamped(source_ms);
+        self.time.observe_stamp(source_ms);
         Ok(())
     }
 }
@@ -198,7 +198,7 @@ pub(crate) async fn run(shard: Rc<Shard>) {
         (was_skewed, was_ahead) = (is_skewed, is_ahead);
         let may_lead = |node| !skew.is_outlier(node) && cluster.may_lead(node);
         if skew.is_outlier(cluster.formation().me().raft_id())
-            && let Err(error) = group.hand_over(may_lead).await
+            && let Err(error) = group.transfer_to_best_voter(may_lead).await
         {
             tracing::debug!(%error, "failed to transfer leadership away from a skewed clock");
         }
@@ -207,7 +207,7 @@ pub(crate) async fn run(shard: Rc<Shard>) {
 
 impl ShardTime {
     /// Records the timestamp of an entry.
-    pub fn stamped(&self, ms: u64) {
+    pub fn observe_stamp(&self, ms: u64) {
         self.stamped_ms.set(self.stamped_ms.get().max(ms));
     }
 
@@ -227,19 +227,19 @@ impl ShardTime {
     #[cold]
     fn ahead(&self, now: Instant, clock_ms: u64) -> u64 {
         let stamped_ms = self.stamped_ms.get();
-        let reckoned = self.anchor.get().map_or(0, |(at, ms)| {
-            let passed = now.saturating_duration_since(at).as_millis();
-            ms + (passed * NUMERATOR / DENOMINATOR) as u64
+        let extrapolated = self.anchor.get().map_or(0, |(at, ms)| {
+            let elapsed = now.saturating_duration_since(at).as_millis();
+            ms + (elapsed * NUMERATOR / DENOMINATOR) as u64
         });
-        if clock_ms >= reckoned.max(stamped_ms) {
+        if clock_ms >= extrapolated.max(stamped_ms) {
             self.anchor.set(None);
             return clock_ms;
         }
-        if reckoned < stamped_ms {
+        if extrapolated < stamped_ms {
             // Another leader has stamped a later time.
             self.anchor.set(Some((now, stamped_ms)));
         }
-        reckoned.max(stamped_ms)
+        extrapolated.max(stamped_ms)
     }
 }
 
@@ -254,24 +254,24 @@ mod tests {
     }
 
     #[test]
-    fn a_good_clock_is_the_shards_time() {
+    fn shard_time_follows_a_correct_clock() {
         let (time, begin) = (ShardTime::default(), Instant::now());
         for ms in [0, 1, 500, HOUR_MS] {
             assert_eq!(time.at(after(begin, ms), 7_000 + ms), 7_000 + ms);
-            time.stamped(7_000 + ms);
+            time.observe_stamp(7_000 + ms);
         }
     }
 
     #[test]
-    fn time_goes_on_after_a_clock_was_ahead_until_all_agree() {
+    fn shard_time_advances_slowly_until_the_clock_catches_up() {
         let (time, begin) = (ShardTime::default(), Instant::now());
-        time.stamped(HOUR_MS);
+        time.observe_stamp(HOUR_MS);
         let shown = |ms: u64| time.at(after(begin, ms), ms);
         assert_eq!(shown(0), HOUR_MS);
         assert_eq!(shown(1000), HOUR_MS + 900);
         // Frequent stamps do not accumulate rounding errors.
         for ms in 1001..2000 {
-            time.stamped(shown(ms));
+            time.observe_stamp(shown(ms));
         }
         assert_eq!(shown(2000), HOUR_MS + 1800);
         assert_eq!(shown(9 * HOUR_MS), HOUR_MS + 9 * HOUR_MS / 10 * 9);
@@ -280,7 +280,7 @@ mod tests {
     }
 
     #[test]
-    fn time_never_goes_back_whatever_clocks_and_leaders_do() {
+    fn shard_time_is_monotonic_across_clock_and_leader_changes() {
         let (time, begin) = (ShardTime::default(), Instant::now());
         let (mut last, mut state) = (0, 1_u64);
         for step in 0..100_000 {
@@ -289,13 +289,13 @@ mod tests {
             let (now, clock_ms) = (after(begin, step * 7), step * 7 + offset_ms);
             if (state >> 33).is_multiple_of(16) {
                 // A stamp from another leader, which is at least as late as all earlier ones.
-                time.stamped(last + offset_ms);
+                time.observe_stamp(last + offset_ms);
                 last += offset_ms;
             }
             let shown = time.at(now, clock_ms);
             if state >> 50 & 1 == 0 {
                 assert!(shown >= last, "{shown} after {last}");
-                time.stamped(shown);
+                time.observe_stamp(shown);
                 last = shown;
             }
         }

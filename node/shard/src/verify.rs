@@ -24,7 +24,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quoris_cluster::Comparison;
+use quoris_cluster::DigestComparison;
 use quoris_consensus::{Backoff, GroupHandle, LogPosition, RaftId};
 use quoris_engine::version;
 use quoris_world::Exit;
@@ -33,111 +33,111 @@ use tokio::task::yield_now;
 use tokio::time::{Instant, sleep};
 
 use crate::Shard;
-use crate::budget::Chore;
+use crate::budget::BackgroundTask;
 use crate::tags::VERIFY;
 
 /// The marker entry.
 const PAYLOAD: &[u8] = b"*1\r\n$13\r\nquoris.verify\r\n";
 
 /// One step of computing the digest.
-const DIGEST: Chore = Chore::new("state-digest", 10_000);
+const DIGEST: BackgroundTask = BackgroundTask::new("state-digest", 10_000);
 
 /// How often the digests received with pings are compared.
-const LOOK: Duration = Duration::from_secs(1);
+const COMPARE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Pause between the steps of a digest, which has lower priority than clients.
 const PAUSE: Duration = Duration::from_millis(1);
 
 /// Minimum time between a round that found a divergence and the follow-up round after the rebuild.
-const AGAIN: Duration = Duration::from_secs(10);
+const RECHECK_DELAY: Duration = Duration::from_secs(10);
 
 /// How often a diverged node checks whether it has caught up with the fetched snapshot.
-const GLANCE: Duration = Duration::from_millis(50);
+const CATCH_UP_POLL: Duration = Duration::from_millis(50);
 
 /// State of replica verification on this node.
-pub struct Verifying {
+pub struct ReplicaVerifier {
     /// The entry being applied has requested a digest.
-    is_asked: Cell<bool>,
+    is_requested: Cell<bool>,
     /// Index of the entry whose state is being digested.
     digesting: Cell<Option<u64>>,
     begun: Notify,
     /// A snapshot waits for the digest to be complete.
     is_awaited: Cell<bool>,
     /// When the last round began.
-    last: Cell<Instant>,
-    is_wrong: Cell<bool>,
+    last_round: Cell<Instant>,
+    has_diverged: Cell<bool>,
 }
 
-impl Default for Verifying {
+impl Default for ReplicaVerifier {
     fn default() -> Self {
-        Verifying {
-            is_asked: Cell::default(),
+        ReplicaVerifier {
+            is_requested: Cell::default(),
             digesting: Cell::default(),
             begun: Notify::new(),
             is_awaited: Cell::default(),
-            last: Cell::new(Instant::now()),
-            is_wrong: Cell::default(),
+            last_round: Cell::new(Instant::now()),
+            has_diverged: Cell::default(),
         }
     }
 }
 
-impl Verifying {
+impl ReplicaVerifier {
     /// Requests a digest of the state after the current entry.
-    pub(crate) fn ask(&self) {
-        self.is_asked.set(true);
+    pub(crate) fn request(&self) {
+        self.is_requested.set(true);
     }
 
     /// Removes the pauses from the current digest, because a snapshot is waiting for it.
-    pub(crate) fn hurry(&self) {
+    pub(crate) fn expedite(&self) {
         self.is_awaited.set(true);
     }
 
     /// Whether this node's state has diverged and must not be served.
-    pub fn is_wrong(&self) -> bool {
-        self.is_wrong.get()
+    pub fn has_diverged(&self) -> bool {
+        self.has_diverged.get()
     }
 }
 
 /// Starts a digest if the entry just applied has requested one.
 pub(crate) fn applied(shard: &Shard, position: LogPosition) {
-    let verifying = &shard.verifying;
-    if !verifying.is_asked.take() {
+    let verifier = &shard.verifier;
+    if !verifier.is_requested.take() {
         return;
     }
-    verifying.last.set(Instant::now());
+    verifier.last_round.set(Instant::now());
     let mut engine = shard.engine.borrow_mut();
     if engine.is_writing_snapshot() || engine.is_digesting() {
         tracing::info!(index = position.index, "skipping verification round: a snapshot or digest is in progress");
         return;
     }
     engine.begin_digest();
-    verifying.digesting.set(Some(position.index));
-    verifying.begun.notify_one();
+    verifier.digesting.set(Some(position.index));
+    verifier.begun.notify_one();
 }
 
 impl Shard {
     /// Starts a verification round. Returns false if the engine version does not support it. Must
     /// be called on the leader.
     pub fn propose_verification(&self) -> bool {
-        let is_known = self.engine_version() >= version::VERIFY;
-        if is_known {
-            self.verifying.last.set(Instant::now());
+        let is_supported = self.engine_version() >= version::STATE_VERIFICATION;
+        if is_supported {
+            self.verifier.last_round.set(Instant::now());
             self.propose(VERIFY, Bytes::from_static(PAYLOAD));
         }
-        is_known
+        is_supported
     }
 }
 
 /// Computes the requested digests. Runs until dropped.
 pub(crate) async fn digest(shard: Rc<Shard>) {
-    let verifying = &shard.verifying;
+    let verifier = &shard.verifier;
     let mut buffer = Vec::new();
     loop {
-        verifying.begun.notified().await;
-        verifying.is_awaited.set(false);
-        while let Some(index) = verifying.digesting.get() {
+        verifier.begun.notified().await;
+        verifier.is_awaited.set(false);
+        while let Some(index) = verifier.digesting.get() {
             step(&shard, index, &mut buffer);
-            if verifying.is_awaited.get() {
+            if verifier.is_awaited.get() {
                 yield_now().await;
             } else {
                 sleep(PAUSE).await;
@@ -152,16 +152,16 @@ fn step(shard: &Shard, index: u64, buffer: &mut Vec<u8>) {
     let Ok(mut engine) = shard.engine.try_borrow_mut() else { return };
     if !engine.is_digesting() {
         // The state has been replaced as a whole.
-        return shard.verifying.digesting.set(None);
+        return shard.verifier.digesting.set(None);
     }
     let digest = shard.step(&DIGEST, |work| {
         let digest = engine.continue_digest(buffer);
-        work.count_bytes(buffer.len());
+        work.charge_bytes(buffer.len());
         digest
     });
     if let Some(digest) = digest {
-        shard.verifying.digesting.set(None);
-        shard.cluster().report(index, digest);
+        shard.verifier.digesting.set(None);
+        shard.cluster().report_digest(index, digest);
         tracing::info!(index, digest = %format_args!("{digest:032x}"), "computed state digest");
     }
 }
@@ -169,68 +169,68 @@ fn step(shard: &Shard, index: u64, buffer: &mut Vec<u8>) {
 /// Starts rounds while this node is the leader, and acts on their results. Runs until dropped or a
 /// rebuild.
 pub(crate) async fn run(shard: Rc<Shard>) {
-    let mut last = Comparison::default();
+    let mut last = DigestComparison::default();
     // A replica had diverged and has not been verified since.
     let mut is_unconfirmed = false;
     loop {
-        sleep(LOOK).await;
-        let found = shard.cluster().comparison();
-        if (&found.wrong, &found.at_odds) != (&last.wrong, &last.at_odds) {
-            tell(&shard, &found);
+        sleep(COMPARE_INTERVAL).await;
+        let comparison = shard.cluster().compare_digests();
+        if (&comparison.diverged, &comparison.undecided) != (&last.diverged, &last.undecided) {
+            report_divergence(&shard, &comparison);
         }
-        if found.wrong.contains(&shard.cluster().raft_id()) {
-            rebuild(&shard, &found).await;
+        if comparison.diverged.contains(&shard.cluster().raft_id()) {
+            rebuild(&shard, &comparison).await;
             return;
         }
-        is_unconfirmed |= !found.wrong.is_empty();
-        let since = shard.verifying.last.get().elapsed();
-        let is_back = is_unconfirmed && found.wrong.is_empty();
+        is_unconfirmed |= !comparison.diverged.is_empty();
+        let since = shard.verifier.last_round.get().elapsed();
+        let is_back = is_unconfirmed && comparison.diverged.is_empty();
         let is_due = shard.frontend().options().verify_period.is_some_and(|period| since >= period);
-        let is_time = is_due || is_back && since >= AGAIN;
+        let is_time = is_due || is_back && since >= RECHECK_DELAY;
         if is_time && leads_others(&shard.group()) && shard.propose_verification() {
             is_unconfirmed &= !is_back;
         }
-        last = found;
+        last = comparison;
     }
 }
 
 fn leads_others(group: &GroupHandle) -> bool {
-    let standing = group.watch();
-    let standing = standing.borrow();
-    group.is_leader() && standing.voters.len() + standing.learners.len() > 1
+    let state = group.watch();
+    let state = state.borrow();
+    group.is_leader() && state.voters.len() + state.learners.len() > 1
 }
 
-fn tell(shard: &Shard, found: &Comparison) {
-    let Comparison { index, wrong, at_odds, .. } = found;
+fn report_divergence(shard: &Shard, comparison: &DigestComparison) {
+    let DigestComparison { index, diverged: wrong, undecided: at_odds, .. } = comparison;
     let cluster = shard.cluster();
     if !(wrong.is_empty() && at_odds.is_empty()) {
-        cluster.note_difference(found);
+        cluster.record_divergence(comparison);
     }
     if !wrong.is_empty() {
-        let wrong = cluster.names_of(wrong);
+        let wrong = cluster.format_node_ids(wrong);
         tracing::error!(index, nodes = %wrong, "replica state differs from the shard's majority; it will be rebuilt automatically");
     } else if !at_odds.is_empty() {
-        let at_odds = cluster.names_of(at_odds);
+        let at_odds = cluster.format_node_ids(at_odds);
         tracing::error!(index, nodes = %at_odds, "replica states differ and no majority agrees");
     }
 }
 
 /// Stops serving, fetches a snapshot from a correct replica and restarts the node.
-async fn rebuild(shard: &Rc<Shard>, found: &Comparison) {
-    shard.verifying.is_wrong.set(true);
-    shard.frontend().look_again();
+async fn rebuild(shard: &Rc<Shard>, comparison: &DigestComparison) {
+    shard.verifier.has_diverged.set(true);
+    shard.frontend().retry_parked();
     let group = shard.group();
     tokio::select! {
-        () = keep_out_of_office(&group, &found.right, shard.cluster().retry_backoff()) => {}
-        () = fetch(&group, &found.right, shard.cluster().background_backoff()) => {}
+        () = avoid_leadership(&group, &comparison.matching, shard.cluster().retry_backoff()) => {}
+        () = fetch(&group, &comparison.matching, shard.cluster().background_backoff()) => {}
     }
     tracing::warn!("restarting from the snapshot of another replica");
-    shard.stop.ask(Exit::Restart);
+    shard.stop.request(Exit::Restart);
 }
 
 /// Transfers leadership away whenever this node has it. It can still be elected, because its log is
 /// valid.
-async fn keep_out_of_office(group: &GroupHandle, right: &[RaftId], mut backoff: Backoff) {
+async fn avoid_leadership(group: &GroupHandle, right: &[RaftId], mut backoff: Backoff) {
     loop {
         for node in right {
             if group.is_leader()
@@ -255,7 +255,7 @@ async fn fetch(group: &GroupHandle, right: &[RaftId], mut backoff: Backoff) {
         match group.fetch_snapshot(*node, wanted).await {
             Ok(index) => {
                 while applied() < index {
-                    sleep(GLANCE).await;
+                    sleep(CATCH_UP_POLL).await;
                 }
                 return;
             }

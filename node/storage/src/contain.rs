@@ -15,20 +15,20 @@ use std::sync::mpsc::channel;
 use std::thread;
 
 /// Receives a panic message.
-type LastWords = Box<dyn FnOnce(String)>;
+type PanicReporter = Box<dyn FnOnce(String)>;
 
 thread_local! {
     /// Set while the thread runs contained code.
-    static LAST_WORDS: Cell<Option<LastWords>> = const { Cell::new(None) };
+    static PANIC_REPORTER: Cell<Option<PanicReporter>> = const { Cell::new(None) };
 }
 
 /// Installs a panic hook that confines panics inside [`contained`] to their thread. A binary calls
 /// this once.
 pub fn contain_panics() {
-    let otherwise = panic::take_hook();
+    let default_hook = panic::take_hook();
     panic::set_hook(Box::new(move |info| {
-        let Some(last_words) = LAST_WORDS.take() else { return otherwise(info) };
-        last_words(info.to_string().replace('\n', " "));
+        let Some(report) = PANIC_REPORTER.take() else { return default_hook(info) };
+        report(info.to_string().replace('\n', " "));
         loop {
             thread::park();
         }
@@ -46,13 +46,13 @@ pub fn contained<T: Send + 'static>(
 ) -> io::Result<T> {
     let (done, outcome) = channel();
     let run = move || {
-        let last_words = done.clone();
-        LAST_WORDS.set(Some(Box::new(move |words| {
+        let report = done.clone();
+        PANIC_REPORTER.set(Some(Box::new(move |message| {
             // The caller holds the receiver until a result arrives.
-            let _ = last_words.send(Err(words));
+            let _ = report.send(Err(message));
         })));
         let result = work();
-        LAST_WORDS.set(None);
+        PANIC_REPORTER.set(None);
         let _ = done.send(Ok(result));
     };
     thread::Builder::new().name(name.to_owned()).spawn(run)?;

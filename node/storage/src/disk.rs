@@ -15,7 +15,7 @@ use std::path::Path;
 pub use memory::{Fault, MemoryDisk};
 pub use real::RealDisk;
 
-const PIECE_BYTES: u64 = 1 << 20;
+const CHUNK_BYTES: u64 = 1 << 20;
 
 /// Access and creation mode for [`Disk::open`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -90,14 +90,14 @@ pub trait DiskFile: Debug + Send + Sync + 'static {
     fn sync_data(&self) -> io::Result<()>;
 
     /// Estimates whether a write would block now.
-    fn strain(&self) -> Strain {
-        Strain::None
+    fn io_pressure(&self) -> IoPressure {
+        IoPressure::None
     }
 }
 
 /// How likely a buffered write is to block on the disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Strain {
+pub enum IoPressure {
     /// There is no sign of contention.
     None,
     /// A sync is in progress.
@@ -153,13 +153,13 @@ pub fn read_file(disk: &dyn Disk, path: &Path) -> io::Result<Vec<u8>> {
 /// After a failed sync, the affected pages stay in the page cache and are marked clean. The next
 /// process can read them and a later sync skips them, but a power failure loses them (Rebello et
 /// al., "Can Applications Recover from fsync Failures?", USENIX ATC 2020).
-pub(crate) fn write_again(file: &dyn DiskFile, range: Range<u64>) -> io::Result<()> {
+pub(crate) fn redirty(file: &dyn DiskFile, range: Range<u64>) -> io::Result<()> {
     let mut at = range.start;
     while at < range.end {
-        let mut piece = vec![0; (range.end - at).min(PIECE_BYTES) as usize];
-        file.read_exact_at(&mut piece, at)?;
-        file.write_all_at(&piece, at)?;
-        at += piece.len() as u64;
+        let mut chunk = vec![0; (range.end - at).min(CHUNK_BYTES) as usize];
+        file.read_exact_at(&mut chunk, at)?;
+        file.write_all_at(&chunk, at)?;
+        at += chunk.len() as u64;
     }
     Ok(())
 }

@@ -24,7 +24,7 @@ const CHUNK_BYTES: usize = 128 * 1024;
 
 /// The position of a frame: its file's number and its offset in that file.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Place {
+pub(crate) struct FramePosition {
     pub file: u64,
     pub offset: u64,
 }
@@ -37,11 +37,11 @@ pub(crate) fn begin(buffer: &mut Vec<u8>) -> usize {
 }
 
 /// Fills in the head of the frame begun at `start`.
-pub(crate) fn finish(buffer: &mut [u8], start: usize, place: Place) {
+pub(crate) fn finish(buffer: &mut [u8], start: usize, position: FramePosition) {
     let (head, body) = buffer[start..].split_at_mut(HEAD_BYTES);
     let len = length(body.len());
     head[..4].copy_from_slice(&len);
-    head[4..].copy_from_slice(&checksum(place, len, body).to_le_bytes());
+    head[4..].copy_from_slice(&checksum(position, len, body).to_le_bytes());
 }
 
 /// Encodes the length field for a body of `body` bytes.
@@ -50,19 +50,19 @@ pub(crate) fn length(body: usize) -> [u8; 4] {
 }
 
 /// Incremental checksum of a frame that is written in chunks.
-pub(crate) struct Sum(u32);
+pub(crate) struct FrameChecksum(u32);
 
-impl Sum {
+impl FrameChecksum {
     /// Starts with the first bytes of the frame: the head with its length filled in, and optionally
     /// part of the body.
-    pub fn begin(place: Place, frame: &[u8]) -> Sum {
+    pub fn begin(position: FramePosition, frame: &[u8]) -> FrameChecksum {
         let (head, body) = frame.split_at(HEAD_BYTES);
-        Sum(checksum(place, head[..4].try_into().expect("four bytes"), body))
+        FrameChecksum(checksum(position, head[..4].try_into().expect("four bytes"), body))
     }
 
     /// Adds more of the body.
-    pub fn add(&mut self, piece: &[u8]) {
-        self.0 = crc32c::crc32c_append(self.0, piece);
+    pub fn add(&mut self, chunk: &[u8]) {
+        self.0 = crc32c::crc32c_append(self.0, chunk);
     }
 
     /// Fills in the checksum in the frame's head.
@@ -71,10 +71,10 @@ impl Sum {
     }
 }
 
-fn checksum(place: Place, len: [u8; 4], body: &[u8]) -> u32 {
+fn checksum(position: FramePosition, len: [u8; 4], body: &[u8]) -> u32 {
     let mut prefix = [0; 20];
-    prefix[..8].copy_from_slice(&place.file.to_le_bytes());
-    prefix[8..16].copy_from_slice(&place.offset.to_le_bytes());
+    prefix[..8].copy_from_slice(&position.file.to_le_bytes());
+    prefix[8..16].copy_from_slice(&position.offset.to_le_bytes());
     prefix[16..].copy_from_slice(&len);
     crc32c::crc32c_append(crc32c::crc32c(&prefix), body)
 }
@@ -92,7 +92,7 @@ pub(crate) enum Step<'a> {
     /// The end of the file, right after a frame.
     End,
     /// Invalid bytes, with the reason. The reader does not advance.
-    Bad(&'static str),
+    Invalid(&'static str),
 }
 
 /// Reads the frames of a file one after another.
@@ -127,23 +127,23 @@ impl<'a> Reader<'a> {
             return Ok(Step::End);
         }
         if left < HEAD_BYTES as u64 {
-            return Ok(Step::Bad("it is cut short"));
+            return Ok(Step::Invalid("it is cut short"));
         }
         self.fill(HEAD_BYTES)?;
         let (len, expected) = head(&self.buffer[self.start..]);
         let whole = HEAD_BYTES + len;
         if len == 0 || whole as u64 > left {
-            return Ok(Step::Bad("its length cannot be right"));
+            return Ok(Step::Invalid("its length cannot be right"));
         }
         self.fill(whole)?;
-        let place = Place { file: self.number, offset: self.offset };
+        let position = FramePosition { file: self.number, offset: self.offset };
         let body = &self.buffer[self.start + HEAD_BYTES..self.start + whole];
-        if checksum(place, (len as u32).to_le_bytes(), body) != expected {
-            return Ok(Step::Bad("its checksum does not match"));
+        if checksum(position, (len as u32).to_le_bytes(), body) != expected {
+            return Ok(Step::Invalid("its checksum does not match"));
         }
         self.start += whole;
         self.offset += whole as u64;
-        Ok(Step::Frame { offset: place.offset, body })
+        Ok(Step::Frame { offset: position.offset, body })
     }
 
     /// Makes `count` bytes from `offset` available in the buffer.
@@ -182,9 +182,9 @@ pub(crate) fn any_valid(
     Ok((0..bytes.len().saturating_sub(HEAD_BYTES)).any(|at| {
         let (len, expected) = head(&bytes[at..]);
         let Some(body) = bytes[at + HEAD_BYTES..].get(..len) else { return false };
-        let place = Place { file: number, offset: from + at as u64 };
+        let position = FramePosition { file: number, offset: from + at as u64 };
         len > 0
-            && plausible(place.offset, body)
-            && checksum(place, (len as u32).to_le_bytes(), body) == expected
+            && plausible(position.offset, body)
+            && checksum(position, (len as u32).to_le_bytes(), body) == expected
     }))
 }

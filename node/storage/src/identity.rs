@@ -82,7 +82,7 @@ impl DataDir {
         let node_id = if known {
             read_id(disk.as_ref(), &id_path)?
         } else {
-            refuse_orphans(disk.as_ref(), dir)?;
+            reject_data_without_id(disk.as_ref(), dir)?;
             create_id(disk.as_ref(), &id_path, new_id)?
         };
         let node_id = RefCell::new(node_id);
@@ -187,7 +187,7 @@ fn create_id(disk: &dyn Disk, path: &Path, new_id: [u8; 20]) -> Result<String, I
     Ok(id)
 }
 
-fn refuse_orphans(disk: &dyn Disk, dir: &Path) -> Result<(), IdentityError> {
+fn reject_data_without_id(disk: &dyn Disk, dir: &Path) -> Result<(), IdentityError> {
     for name in CONTENT {
         let path = dir.join(name);
         if disk.exists(&path).map_err(io_error("look for the file", &path))? {

@@ -49,7 +49,7 @@ mod contain;
 pub mod disk;
 mod frame;
 pub mod identity;
-pub mod journal;
+pub mod event_store;
 pub mod log;
 pub mod lost_writes;
 pub mod meta;
@@ -60,19 +60,19 @@ pub mod watermark;
 
 pub use contain::{contain_panics, contained};
 pub use disk::{
-    Disk, DiskFile, DiskLock, MemoryDisk, OpenMode, RealDisk, Strain, read_file,
+    Disk, DiskFile, DiskLock, MemoryDisk, OpenMode, RealDisk, IoPressure, read_file,
     replace_private_file,
 };
 pub use identity::{DataDir, IdentityError};
-pub use journal::{Journal, JournalError};
+pub use event_store::{EventStore, EventStoreError};
 pub use log::{
     Archive, ArchivedSegment, Log, LogError, LogItem, LogOptions, LogTail, Record, RecordKind,
-    Stamp, Stretch, Watermark, Watermarks,
+    Stamp, LogRange, Watermark, Watermarks,
 };
 pub use lost_writes::{Discarded, LostWrites};
 pub use meta::{Compaction, DiskMeta, Meta, MetaError, open_meta};
 pub use snapshots::{
     PartialSnapshot, Preamble, SnapshotError, SnapshotFile, SnapshotMeta, SnapshotWriter, Snapshots,
 };
-pub use sync::{SyncTicket, Syncer, Unsynced};
+pub use sync::{SyncTicket, Syncer, PendingSync};
 pub use watermark::{GroupWatermark, Marks, Position, SavedVote};

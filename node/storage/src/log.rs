@@ -66,14 +66,14 @@ mod cache;
 mod error;
 mod files;
 mod index;
-mod late;
+mod deferred_write;
 mod mark;
 mod purge;
 mod read;
 mod record;
 mod recover;
 mod segment;
-mod stretch;
+mod range;
 mod tail;
 mod terms;
 mod watermark;
@@ -84,22 +84,22 @@ use std::sync::Arc;
 
 pub use archive::{Archive, ArchivedSegment};
 pub use error::LogError;
-pub use files::Surplus;
-pub(crate) use late::Late;
+pub use files::ObsoleteFiles;
+pub(crate) use deferred_write::DeferredWrite;
 pub use purge::{Purge, Purged};
 pub use record::{Record, RecordKind, Stamp};
 pub(crate) use segment::SegmentFile;
-pub use stretch::Stretch;
+pub use range::LogRange;
 pub use tail::{LogItem, LogTail};
 pub use watermark::{Watermark, Watermarks};
 
 use self::cache::Cache;
 use self::index::{Index, Run};
-use self::mark::{Mark, MarkFile};
+use self::mark::{PurgeMark, MarkFile};
 use self::record::{Head, Kind, PAYLOAD_BYTES_MAX};
 use self::segment::{Segment, Spare};
 use crate::disk::Disk;
-use crate::frame::Place;
+use crate::frame::FramePosition;
 use crate::sync::{SyncState, SyncTicket};
 use crate::watermark::{Generation, GroupWatermark, Position};
 
@@ -119,7 +119,7 @@ pub struct LogOptions {
     pub cache_bytes: usize,
     /// A record with a payload of at least this size is written by the next ticket instead of by
     /// the append.
-    pub late_bytes: usize,
+    pub deferred_bytes: usize,
 }
 
 impl Default for LogOptions {
@@ -128,7 +128,7 @@ impl Default for LogOptions {
             segment_bytes: 64 * 1024 * 1024,
             spare_bytes: 512 * 1024 * 1024,
             cache_bytes: 16 * 1024 * 1024,
-            late_bytes: 1024 * 1024,
+            deferred_bytes: 1024 * 1024,
         }
     }
 }
@@ -143,8 +143,8 @@ pub struct Log {
     segments: Vec<Segment>,
     /// Recycled in FIFO order, so that none drops out of the page cache.
     spares: VecDeque<Spare>,
-    surplus: Surplus,
-    life_next: u64,
+    obsolete: ObsoleteFiles,
+    next_sequence: u64,
     index: Index,
     cache: Cache,
     last: Option<(u64, u64)>,
@@ -186,7 +186,7 @@ impl Log {
         let mut written = 0;
         for segment in found.segments.iter().filter(|segment| segment.relaxed) {
             written += segment.len;
-            sync.owe(&segment.file);
+            sync.mark_dirty(&segment.file);
         }
         Ok(Log {
             disk,
@@ -194,8 +194,8 @@ impl Log {
             options,
             segments: found.segments,
             spares: VecDeque::new(),
-            surplus: Surplus::default(),
-            life_next: found.life_next,
+            obsolete: ObsoleteFiles::default(),
+            next_sequence: found.next_sequence,
             index: found.index,
             cache: Cache::new(options.cache_bytes),
             last: found.last,
@@ -247,9 +247,9 @@ impl Log {
     /// [`LogError::Foreign`] before anything is removed, [`LogError::Io`].
     pub fn wipe(disk: &Arc<dyn Disk>, dir: &Path) -> Result<(), LogError> {
         disk.create_dir_all(dir).map_err(LogError::io("create the directory", dir))?;
-        let files = recover::survey(disk, dir)?;
+        let files = recover::list_files(disk, dir)?;
         recover::remove_newest(&mut files.open(disk, dir)?, 0)?;
-        for name in files.others.iter().map(String::as_str).chain([mark::NAME]) {
+        for name in files.spares.iter().map(String::as_str).chain([mark::NAME]) {
             let path = dir.join(name);
             if disk.exists(&path).map_err(LogError::io("look for the file", &path))? {
                 disk.remove_file(&path).map_err(LogError::io("remove the file", &path))?;
@@ -328,24 +328,24 @@ impl Log {
         self.check_order(records)?;
         self.roll_if_due(first.index)?;
         let was_empty = self.last.is_none();
-        let Segment { life: file, len: mut offset, base, .. } = *self.newest();
+        let Segment { sequence: file, len: mut offset, base, .. } = *self.newest();
         self.buffer.clear();
-        let late_bytes = self.late_bytes();
+        let deferred_bytes = self.deferral_threshold();
         for record in records {
             let unsynced = self.unsynced_bytes() + self.buffer.len() as u64;
-            if record.payload.len() >= late_bytes {
+            if record.payload.len() >= deferred_bytes {
                 self.write(self.segments.len() - 1)?;
-                self.write_later(record, unsynced);
+                self.defer_write(record, unsynced);
                 continue;
             }
-            let place = Place { file, offset: self.newest().len + self.buffer.len() as u64 };
+            let place = FramePosition { file, offset: self.newest().len + self.buffer.len() as u64 };
             record::encode(&mut self.buffer, &Head::of(record), &record.payload, place, unsynced);
         }
         self.write(self.segments.len() - 1)?;
         let written = self.sync.written_below();
         for record in records {
             let Record { index, term, .. } = *record;
-            self.index.note(Run { index, term, segment: file, offset, position: base + offset });
+            self.index.push(Run { index, term, segment: file, offset, position: base + offset });
             offset += record.disk_bytes();
             self.largest = self.largest.max(record.disk_bytes());
             self.cache.push(record.clone(), written);
@@ -364,29 +364,29 @@ impl Log {
     /// # Errors
     /// [`LogError::OutOfOrder`] if that would discard purged records. Otherwise as [`Log::append`].
     pub fn truncate_after(&mut self, last_kept: impl Into<Option<u64>>) -> Result<(), LogError> {
-        let void = last_kept.into().map_or(0, |index| index + 1);
-        if self.last.is_none_or(|(last, _)| last < void) {
+        let first_removed = last_kept.into().map_or(0, |index| index + 1);
+        if self.last.is_none_or(|(last, _)| last < first_removed) {
             return Ok(());
         }
         self.check_usable()?;
         if let Some((purged, _)) = self.purged
-            && void <= purged
+            && first_removed <= purged
         {
             let (path, expected) = (self.dir.clone(), purged + 1);
-            return Err(LogError::OutOfOrder { path, expected, got: void });
+            return Err(LogError::OutOfOrder { path, expected, got: first_removed });
         }
-        let keeper = self.segments.iter().rposition(|it| it.first < void).unwrap_or(0);
-        let kept = void.checked_sub(1).and_then(|kept| Some((kept, self.term_of(kept)?)));
+        let keeper = self.segments.iter().rposition(|it| it.first < first_removed).unwrap_or(0);
+        let kept = first_removed.checked_sub(1).and_then(|kept| Some((kept, self.term_of(kept)?)));
         let kept = kept.or(self.purged);
         if let Some(watermark) = self.sync.watermark.get() {
             let lowered = watermark.lower(kept.map(|(index, term)| Position { term, index }));
             self.generation = watermark.generation();
             lowered.map_err(LogError::io("lower the watermark", &self.dir))?;
         }
-        self.write_truncation(keeper, void)?;
+        self.write_truncation(keeper, first_removed)?;
         self.last = kept;
-        self.index.truncate(void);
-        self.cache.truncate(void);
+        self.index.truncate(first_removed);
+        self.cache.truncate(first_removed);
         self.remove_after(keeper)
     }
 
@@ -438,29 +438,29 @@ impl Log {
             disk: self.disk.clone(),
             dir: self.dir.clone(),
             file: self.mark.clone(),
-            mark: Mark { purged: (index, term), relaxed },
+            mark: PurgeMark { purged: (index, term), relaxed },
             segments: self.segments.drain(..covered).collect(),
-            all_of: is_all.then_some(self.written),
+            emptied_at: is_all.then_some(self.written),
         }))
     }
 
     /// Takes the purged files that are not recycled. The caller should remove them off the node
     /// thread.
-    pub fn take_surplus(&mut self) -> Surplus {
-        std::mem::take(&mut self.surplus)
+    pub fn take_obsolete(&mut self) -> ObsoleteFiles {
+        std::mem::take(&mut self.obsolete)
     }
 
     /// Evicts the oldest cached records up to `index` until at most `bytes` are cached. They remain
     /// readable from the segments.
-    pub fn release(&mut self, index: u64, bytes: usize) {
+    pub fn evict_cached(&mut self, index: u64, bytes: usize) {
         if let Some(written) = self.sync.written_below().checked_sub(1) {
-            self.cache.release(index.min(written), bytes);
+            self.cache.evict(index.min(written), bytes);
         }
     }
 
     /// Evicts cached records up to `index` until the cache is within its configured size.
-    pub fn trim(&mut self, index: u64) {
-        self.release(index, self.options.cache_bytes);
+    pub fn trim_cache(&mut self, index: u64) {
+        self.evict_cached(index, self.options.cache_bytes);
     }
 
     /// Bytes of the records in memory.
@@ -507,25 +507,25 @@ impl Log {
         Ok(())
     }
 
-    fn write_truncation(&mut self, segment: usize, void: u64) -> Result<(), LogError> {
-        let Segment { life: file, len: offset, .. } = self.segments[segment];
+    fn write_truncation(&mut self, segment: usize, first_removed: u64) -> Result<(), LogError> {
+        let Segment { sequence: file, len: offset, .. } = self.segments[segment];
         self.buffer.clear();
-        let mark = Head::mark(Kind::Truncate, void, 0);
+        let mark = Head::mark(Kind::Truncate, first_removed, 0);
         let unsynced = self.unsynced_bytes();
-        record::encode(&mut self.buffer, &mark, &[], Place { file, offset }, unsynced);
+        record::encode(&mut self.buffer, &mark, &[], FramePosition { file, offset }, unsynced);
         self.write(segment)?;
         self.truncated = self.written;
         Ok(())
     }
 
     /// Reserves space for a record at the end of the newest segment, and queues its write.
-    fn write_later(&mut self, record: &Record, unsynced: u64) {
+    fn defer_write(&mut self, record: &Record, unsynced: u64) {
         let target = self.segments.last_mut().expect("the log has a segment to append to");
-        let place = Place { file: target.life, offset: target.len };
+        let position = FramePosition { file: target.sequence, offset: target.len };
         target.len += record.disk_bytes();
         self.written += record.disk_bytes();
         let file = target.file.clone();
-        self.sync.write_later(Late::new(record, (file, place), unsynced, self.written));
+        self.sync.defer_write(DeferredWrite::new(record, (file, position), unsynced, self.written));
     }
 
     /// Writes the buffer to the end of a segment, and empties it.

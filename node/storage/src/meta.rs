@@ -6,13 +6,13 @@
 
 mod disk;
 mod sled;
-mod takeover;
+mod legacy_format;
 
 use std::io;
 use std::path::PathBuf;
 
 pub use disk::{Compaction, DiskMeta};
-pub use takeover::open_meta;
+pub use legacy_format::open_meta;
 
 /// Why metadata could not be read or written.
 #[derive(Debug, thiserror::Error)]

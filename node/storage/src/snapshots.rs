@@ -28,7 +28,7 @@
 mod format;
 mod partial;
 mod preamble;
-mod takeover;
+mod legacy_format;
 mod writer;
 
 use std::io;
@@ -44,7 +44,7 @@ pub use self::writer::SnapshotWriter;
 use crate::disk::{Disk, DiskFile, OpenMode};
 
 /// Size of one read.
-const PIECE_BYTES: usize = 1 << 20;
+const CHUNK_BYTES: usize = 1 << 20;
 
 /// Digits of the index at the start of a file name.
 const INDEX_DIGITS: usize = 20;
@@ -132,7 +132,7 @@ impl Snapshots {
         for name in snapshots.names()? {
             match Path::new(&name).extension().and_then(|it| it.to_str()) {
                 Some("tmp" | "partial") => snapshots.remove(&name)?,
-                Some("snapshot") => snapshots.take_over(&name)?,
+                Some("snapshot") => snapshots.convert_legacy(&name)?,
                 _ => {}
             }
         }
@@ -156,7 +156,7 @@ impl Snapshots {
     /// Syncs a complete file and durably renames it to its final name.
     fn install(&self, file: Arc<dyn DiskFile>, from: &Path) -> Result<SnapshotFile, SnapshotError> {
         file.sync_data().map_err(io_error("sync the snapshot", from))?;
-        let snapshot = self.look_into(file, from)?;
+        let snapshot = self.read_header(file, from)?;
         let path = self.dir.join(name_of(&snapshot.meta));
         self.disk.rename(from, &path).map_err(io_error("rename the snapshot", from))?;
         self.disk.sync_dir(&self.dir).map_err(io_error("sync the directory", &self.dir))?;
@@ -174,7 +174,7 @@ impl Snapshots {
                 Ok(snapshot) => return Ok(Some(snapshot)),
                 Err(error @ SnapshotError::Corrupt { .. }) => {
                     tracing::error!(%error, "quarantining a corrupt snapshot");
-                    self.set_aside(name)?;
+                    self.quarantine_file(name)?;
                 }
                 Err(error) => return Err(error),
             }
@@ -215,7 +215,7 @@ impl Snapshots {
         let mut copy = self.receive(snapshot.checksum()?)?;
         while copy.received() < snapshot.len {
             let offset = copy.received();
-            copy.write(offset, &snapshot.chunk(offset, PIECE_BYTES)?)?;
+            copy.write(offset, &snapshot.chunk(offset, CHUNK_BYTES)?)?;
         }
         copy.finish(snapshot.checksum()?).map(|_| ())
     }
@@ -224,7 +224,7 @@ impl Snapshots {
         let path = self.dir.join(name);
         let file =
             self.disk.open(&path, OpenMode::Read).map_err(io_error("open the snapshot", &path))?;
-        let snapshot = self.look_into(Arc::from(file), &path)?;
+        let snapshot = self.read_header(Arc::from(file), &path)?;
         if name_of(&snapshot.meta) != name {
             return Err(SnapshotError::Corrupt { path, detail: "it was renamed".to_owned() });
         }
@@ -232,12 +232,12 @@ impl Snapshots {
     }
 
     /// Reads a file's header and checks its group.
-    fn look_into(
+    fn read_header(
         &self,
         file: Arc<dyn DiskFile>,
         path: &Path,
     ) -> Result<SnapshotFile, SnapshotError> {
-        let snapshot = SnapshotFile::look_into(file, path)?;
+        let snapshot = SnapshotFile::read_header(file, path)?;
         if snapshot.meta.group != self.group {
             let (found, expected) = (snapshot.meta.group, self.group.clone());
             return Err(SnapshotError::Foreign { path: path.to_owned(), found, expected });
@@ -261,7 +261,7 @@ impl Snapshots {
         self.disk.remove_file(&path).map_err(io_error("remove the file", &path))
     }
 
-    fn set_aside(&self, name: &str) -> Result<(), SnapshotError> {
+    fn quarantine_file(&self, name: &str) -> Result<(), SnapshotError> {
         let path = self.dir.join(name);
         let aside = path.with_extension("rdb.damaged");
         self.disk.rename(&path, &aside).map_err(io_error("rename the snapshot", &path))?;
@@ -272,7 +272,7 @@ impl Snapshots {
     ///
     /// # Errors
     /// [`SnapshotError::Io`].
-    pub fn before(&self, snapshot: &SnapshotFile) -> Result<Option<u64>, SnapshotError> {
+    pub fn previous_index(&self, snapshot: &SnapshotFile) -> Result<Option<u64>, SnapshotError> {
         let (name, names) = (name_of(&snapshot.meta), self.finished()?);
         let before = names.iter().rev().find(|other| **other < name);
         Ok(before.and_then(|before| before.get(..INDEX_DIGITS)?.parse().ok()))
@@ -282,7 +282,7 @@ impl Snapshots {
     ///
     /// # Errors
     /// [`SnapshotError::Io`].
-    pub fn refused(&self) -> Result<Vec<PathBuf>, SnapshotError> {
+    pub fn quarantined(&self) -> Result<Vec<PathBuf>, SnapshotError> {
         let mut names = self.names()?;
         names.retain(|name| Path::new(name).extension().is_some_and(|it| it == "damaged"));
         Ok(names.iter().rev().map(|name| self.dir.join(name)).collect())
@@ -293,8 +293,8 @@ impl Snapshots {
     ///
     /// # Errors
     /// [`SnapshotError::Io`].
-    pub fn refuse(&self, snapshot: &SnapshotFile) -> Result<(), SnapshotError> {
-        self.set_aside(&name_of(&snapshot.meta))
+    pub fn quarantine(&self, snapshot: &SnapshotFile) -> Result<(), SnapshotError> {
+        self.quarantine_file(&name_of(&snapshot.meta))
     }
 }
 
@@ -304,7 +304,7 @@ pub struct SnapshotFile {
     meta: SnapshotMeta,
     path: PathBuf,
     file: Arc<dyn DiskFile>,
-    state_at: u64,
+    state_offset: u64,
     len: u64,
 }
 
@@ -315,14 +315,14 @@ impl SnapshotFile {
     /// [`SnapshotError::Corrupt`] if the header is invalid, or [`SnapshotError::Io`].
     pub fn open(disk: &dyn Disk, path: &Path) -> Result<SnapshotFile, SnapshotError> {
         let file = disk.open(path, OpenMode::Read).map_err(io_error("open the snapshot", path))?;
-        SnapshotFile::look_into(Arc::from(file), path)
+        SnapshotFile::read_header(Arc::from(file), path)
     }
 
-    fn look_into(file: Arc<dyn DiskFile>, path: &Path) -> Result<SnapshotFile, SnapshotError> {
+    fn read_header(file: Arc<dyn DiskFile>, path: &Path) -> Result<SnapshotFile, SnapshotError> {
         let found =
-            format::look_into(file.as_ref()).map_err(io_error("read the snapshot", path))?;
-        let Layout { meta, state_at, len } = found.map_err(|detail| corrupt(path, detail))?;
-        Ok(SnapshotFile { meta, path: path.to_owned(), file, state_at, len })
+            format::read_header(file.as_ref()).map_err(io_error("read the snapshot", path))?;
+        let Layout { meta, state_offset: state_at, len } = found.map_err(|detail| corrupt(path, detail))?;
+        Ok(SnapshotFile { meta, path: path.to_owned(), file, state_offset: state_at, len })
     }
 
     pub fn meta(&self) -> &SnapshotMeta {
@@ -368,19 +368,19 @@ impl SnapshotFile {
     /// everything it has received.
     pub fn read_state(
         &self,
-        mut take: impl FnMut(&[u8]) -> Result<(), String>,
+        mut consume: impl FnMut(&[u8]) -> Result<(), String>,
     ) -> Result<(), SnapshotError> {
         let (mut digest, mut at) = (CRC64.digest(), 0);
         let end = self.len - format::CHECKSUM_BYTES;
-        let mut piece = vec![0; PIECE_BYTES];
+        let mut buffer = vec![0; CHUNK_BYTES];
         while at < end {
             // The header is read separately, because it is not passed on.
-            let until = if at < self.state_at { self.state_at } else { end };
-            let len = (until - at).min(PIECE_BYTES as u64) as usize;
-            self.read(&mut piece[..len], at)?;
-            digest.update(&piece[..len]);
-            if at >= self.state_at {
-                take(&piece[..len]).map_err(|detail| corrupt(&self.path, &detail))?;
+            let until = if at < self.state_offset { self.state_offset } else { end };
+            let len = (until - at).min(CHUNK_BYTES as u64) as usize;
+            self.read(&mut buffer[..len], at)?;
+            digest.update(&buffer[..len]);
+            if at >= self.state_offset {
+                consume(&buffer[..len]).map_err(|detail| corrupt(&self.path, &detail))?;
             }
             at += len as u64;
         }

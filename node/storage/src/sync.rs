@@ -12,7 +12,7 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
-use crate::log::{Late, SegmentFile};
+use crate::log::{DeferredWrite, SegmentFile};
 use crate::watermark::{Generation, GroupWatermark, Position};
 
 /// State shared by a log and its tickets.
@@ -21,11 +21,11 @@ pub(crate) struct SyncState {
     synced: AtomicU64,
     failure: OnceLock<String>,
     /// Older segments with unsynced data, in log order.
-    owed: Mutex<Vec<Arc<SegmentFile>>>,
+    dirty: Mutex<Vec<Arc<SegmentFile>>>,
     /// Records that have not been written to their files yet, in log order.
-    late: Mutex<VecDeque<Arc<Late>>>,
+    deferred: Mutex<VecDeque<Arc<DeferredWrite>>>,
     /// Held while deferred records are written or dirty segments are synced.
-    paying: Mutex<()>,
+    io_lock: Mutex<()>,
     /// Raised after every sync, if the log has one.
     pub watermark: OnceLock<GroupWatermark>,
 }
@@ -35,82 +35,82 @@ impl SyncState {
         self.synced.load(Ordering::Acquire)
     }
 
-    pub fn reached(&self, position: u64) {
+    pub fn advance_to(&self, position: u64) {
         self.synced.fetch_max(position, Ordering::AcqRel);
     }
 
     /// Makes the next ticket sync this file before the newest one.
-    pub fn owe(&self, file: &Arc<SegmentFile>) {
-        self.owed().push(file.clone());
+    pub fn mark_dirty(&self, file: &Arc<SegmentFile>) {
+        self.dirty().push(file.clone());
     }
 
     /// Drops the pending syncs and writes of an obsolete file. Returns false if a deferred write to
     /// it may still be running.
-    pub fn forgive(&self, file: &Arc<SegmentFile>) -> bool {
-        self.owed().retain(|owed| !Arc::ptr_eq(owed, file));
-        let mut late = self.late();
-        let before = late.len();
-        late.retain(|late| !Arc::ptr_eq(&late.file, file));
-        late.len() == before
+    pub fn forget_file(&self, file: &Arc<SegmentFile>) -> bool {
+        self.dirty().retain(|dirty| !Arc::ptr_eq(dirty, file));
+        let mut deferred = self.deferred();
+        let before = deferred.len();
+        deferred.retain(|deferred| !Arc::ptr_eq(&deferred.file, file));
+        deferred.len() == before
     }
 
     /// Queues a record that the next ticket must write before it syncs.
-    pub fn write_later(&self, late: Late) {
-        self.late().push_back(Arc::new(late));
+    pub fn defer_write(&self, deferred: DeferredWrite) {
+        self.deferred().push_back(Arc::new(deferred));
     }
 
     /// All records below this index have been written to their files.
     pub fn written_below(&self) -> u64 {
-        self.late().iter().map(|late| late.index).min().unwrap_or(u64::MAX)
+        self.deferred().iter().map(|deferred| deferred.index).min().unwrap_or(u64::MAX)
     }
 
     /// Returns the offset up to which segment `file`, of `len` bytes, is readable from `offset`:
     /// the next deferred record or the end.
     pub fn written_from(&self, file: u64, offset: u64, len: u64) -> u64 {
-        let late = self.late();
-        let mut places = late.iter().map(|late| late.place);
+        let deferred = self.deferred();
+        let mut places = deferred.iter().map(|deferred| deferred.position);
         let next = places.find(|place| place.file == file && place.offset >= offset);
         next.map_or(len, |place| place.offset)
     }
 
-    fn late(&self) -> MutexGuard<'_, VecDeque<Arc<Late>>> {
-        self.late.lock().unwrap_or_else(PoisonError::into_inner)
+    fn deferred(&self) -> MutexGuard<'_, VecDeque<Arc<DeferredWrite>>> {
+        self.deferred.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Returns the first deferred record that ends at or before `position`.
-    fn late_before(&self, position: u64) -> Option<Arc<Late>> {
-        self.late().front().filter(|late| late.end <= position).cloned()
+    fn deferred_before(&self, position: u64) -> Option<Arc<DeferredWrite>> {
+        self.deferred().front().filter(|deferred| deferred.end <= position).cloned()
     }
 
     /// Writes the deferred records up to `position`. A record is dequeued only after its write, so
     /// an empty queue means that all are written.
     fn write(&self, position: u64) -> io::Result<()> {
-        if self.late_before(position).is_none() {
+        if self.deferred_before(position).is_none() {
             return Ok(());
         }
-        let _paying = self.paying.lock().unwrap_or_else(PoisonError::into_inner);
-        while let Some(next) = self.late_before(position) {
+        let _guard = self.io_lock.lock().unwrap_or_else(PoisonError::into_inner);
+        while let Some(next) = self.deferred_before(position) {
             next.write()?;
-            self.late().pop_front_if(|late| Arc::ptr_eq(late, &next));
+            self.deferred().pop_front_if(|deferred| Arc::ptr_eq(deferred, &next));
         }
         Ok(())
     }
 
-    fn owed(&self) -> MutexGuard<'_, Vec<Arc<SegmentFile>>> {
-        self.owed.lock().unwrap_or_else(PoisonError::into_inner)
+    fn dirty(&self) -> MutexGuard<'_, Vec<Arc<SegmentFile>>> {
+        self.dirty.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Syncs the dirty segments. A segment is unlisted only after its sync, so an empty list means
     /// that all are synced.
-    fn pay(&self) -> io::Result<()> {
-        if self.owed().is_empty() {
+    fn sync_dirty(&self) -> io::Result<()> {
+        if self.dirty().is_empty() {
             return Ok(());
         }
-        let _paying = self.paying.lock().unwrap_or_else(PoisonError::into_inner);
-        let files = self.owed().clone();
+        let _guard = self.io_lock.lock().unwrap_or_else(PoisonError::into_inner);
+        let files = self.dirty().clone();
         for file in files {
             file.sync()?;
-            self.forgive(&file);
+            self.forget_file(&file);
         }
         Ok(())
     }
@@ -162,14 +162,14 @@ impl SyncTicket {
         }
         let Some(file) = self.file.as_ref().filter(|_| !self.is_done()) else { return Ok(()) };
         self.write()?;
-        match self.state.pay().and_then(|()| file.sync()) {
+        match self.state.sync_dirty().and_then(|()| file.sync()) {
             Ok(()) => {
                 if let Some(watermark) = self.state.watermark.get()
                     && let Some(((index, term), generation)) = self.last
                 {
                     watermark.raise_in(generation, Position { term, index });
                 }
-                self.state.reached(self.position);
+                self.state.advance_to(self.position);
                 Ok(())
             }
             Err(error) => {
@@ -197,7 +197,7 @@ impl SyncTicket {
 
     /// Whether there is nothing for [`SyncTicket::write`] to do.
     fn is_written(&self) -> bool {
-        self.state.late_before(self.position).is_none()
+        self.state.deferred_before(self.position).is_none()
     }
 
     /// Whether a sync has covered it already.
@@ -223,11 +223,11 @@ impl std::fmt::Debug for Syncer {
 }
 
 /// A sync job for an external executor; see [`Syncer::external`].
-pub struct Unsynced(Job);
+pub struct PendingSync(Job);
 
-impl Unsynced {
+impl PendingSync {
     /// Runs the syncs and calls their callbacks in submission order.
-    pub fn run(batch: Vec<Unsynced>) {
+    pub fn run(batch: Vec<PendingSync>) {
         run_batch(batch.into_iter().map(|unsynced| unsynced.0).collect());
     }
 }
@@ -237,7 +237,7 @@ enum Mode {
     Inline,
     Skip,
     /// Completes when an external executor has run the sync.
-    By(Arc<dyn Fn(Unsynced) + Send + Sync>),
+    External(Arc<dyn Fn(PendingSync) + Send + Sync>),
     /// Completes after the sync.
     Thread(Arc<Worker>),
     /// Completes once written, syncs each second.
@@ -297,8 +297,8 @@ impl Syncer {
 
     /// Passes every sync to `submit`, whose owner must [run](PendingSync::run) them in order. The
     /// simulation uses this to model sync latency.
-    pub fn by(submit: impl Fn(Unsynced) + Send + Sync + 'static) -> Syncer {
-        Syncer(Mode::By(Arc::new(submit)))
+    pub fn external(submit: impl Fn(PendingSync) + Send + Sync + 'static) -> Syncer {
+        Syncer(Mode::External(Arc::new(submit)))
     }
 
     /// Completes at once and never syncs.
@@ -319,7 +319,7 @@ impl Syncer {
         match &self.0 {
             Mode::Inline => done(ticket.run()),
             Mode::Skip => done(ticket.write()),
-            Mode::By(submit) => submit(Unsynced(Job::sync(ticket, Some(Box::new(done))))),
+            Mode::External(submit) => submit(PendingSync(Job::sync(ticket, Some(Box::new(done))))),
             Mode::Thread(worker) => worker.submit(Job::sync(ticket, Some(Box::new(done)))),
             Mode::EverySecond(workers) => {
                 workers.syncs.submit(Job::sync(ticket.clone(), None));
@@ -334,7 +334,7 @@ impl Syncer {
     pub fn force(&self, ticket: SyncTicket, done: impl FnOnce(io::Result<()>) + Send + 'static) {
         match &self.0 {
             Mode::Inline | Mode::Skip => done(ticket.run()),
-            Mode::By(submit) => submit(Unsynced(Job::sync(ticket, Some(Box::new(done))))),
+            Mode::External(submit) => submit(PendingSync(Job::sync(ticket, Some(Box::new(done))))),
             Mode::Thread(worker) => worker.submit(Job::sync(ticket, Some(Box::new(done)))),
             Mode::EverySecond(workers) | Mode::Background(workers) => {
                 workers.syncs.submit(Job::sync(ticket, Some(Box::new(done))));
@@ -355,7 +355,7 @@ struct Shared {
     queue: Mutex<Queue>,
     wake: Condvar,
     /// Number of jobs whose callbacks have not returned yet.
-    open: AtomicUsize,
+    in_flight: AtomicUsize,
 }
 
 #[derive(Default)]
@@ -391,12 +391,12 @@ impl Worker {
     #[expect(clippy::disallowed_methods, reason = "fdatasync must not block the node thread")]
     fn start(name: &str, delay: Duration) -> io::Result<Arc<Worker>> {
         let shared = Arc::new(Shared::default());
-        let theirs = shared.clone();
+        let worker_shared = shared.clone();
         let thread = thread::Builder::new().name(name.to_owned()).spawn(move || {
-            while let Some(batch) = theirs.take(delay) {
+            while let Some(batch) = worker_shared.take(delay) {
                 let count = batch.len();
                 run_batch(batch);
-                theirs.open.fetch_sub(count, Ordering::Release);
+                worker_shared.in_flight.fetch_sub(count, Ordering::Release);
             }
         })?;
         Ok(Arc::new(Worker { shared, thread: Some(thread) }))
@@ -411,7 +411,7 @@ impl Worker {
                 *ticket = job.ticket;
             }
             _ => {
-                self.shared.open.fetch_add(1, Ordering::Relaxed);
+                self.shared.in_flight.fetch_add(1, Ordering::Relaxed);
                 queue.waiting.push(job);
                 if queue.waiting.len() == 1 {
                     self.shared.wake.notify_one();
@@ -423,7 +423,7 @@ impl Worker {
     /// Calls `done` once the ticket's records are written: immediately, unless a write is deferred
     /// or earlier jobs are in flight.
     fn write(&self, ticket: SyncTicket, done: impl FnOnce(io::Result<()>) + Send + 'static) {
-        if self.shared.open.load(Ordering::Acquire) == 0 && ticket.is_written() {
+        if self.shared.in_flight.load(Ordering::Acquire) == 0 && ticket.is_written() {
             return done(Ok(()));
         }
         self.submit(Job { ticket, syncs: false, done: Some(Box::new(done)) });

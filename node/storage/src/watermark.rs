@@ -23,7 +23,7 @@ use std::io;
 use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use crate::disk::{Disk, DiskFile, OpenMode, parent, write_again};
+use crate::disk::{Disk, DiskFile, OpenMode, parent, redirty};
 
 const MAGIC: [u8; 8] = *b"QUORWMK\n";
 const BODY_BYTES: usize = 72;
@@ -117,7 +117,7 @@ impl GroupWatermark {
             slots.extend(decode(&bytes).map(|marks| (slot, marks)));
         }
         if len > 0 {
-            write_again(file.as_ref(), 0..len)?;
+            redirty(file.as_ref(), 0..len)?;
             file.sync_data()?;
         }
         disk.sync_dir(parent(path))?;

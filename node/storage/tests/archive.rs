@@ -10,7 +10,7 @@ use quoris_storage::{
 };
 
 const SMALL: LogOptions =
-    LogOptions { segment_bytes: 400, spare_bytes: 1200, cache_bytes: 300, late_bytes: usize::MAX };
+    LogOptions { segment_bytes: 400, spare_bytes: 1200, cache_bytes: 300, deferred_bytes: usize::MAX };
 
 fn record(index: u64, term: u64) -> Record {
     let payload = format!("*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$8\r\n{index:08}\r\n");
@@ -23,29 +23,29 @@ fn records(range: std::ops::Range<u64>, term: u64) -> Vec<Record> {
 }
 
 /// A log and an archive on the same disk.
-struct Place {
+struct Fixture {
     disk: Arc<dyn Disk>,
     aof: std::path::PathBuf,
     log: Log,
     archive: Archive,
 }
 
-impl Place {
-    fn new(disk: &Arc<dyn Disk>, dir: &Path) -> Place {
+impl Fixture {
+    fn new(disk: &Arc<dyn Disk>, dir: &Path) -> Fixture {
         let (aof, archives) = (dir.join("aof"), dir.join("archive"));
         disk.create_dir_all(&archives).unwrap();
         let log = Log::open(disk.clone(), &aof, SMALL).unwrap();
         let archive = Archive::new(disk.clone(), &archives, "shard");
-        Place { disk: disk.clone(), aof, log, archive }
+        Fixture { disk: disk.clone(), aof, log, archive }
     }
 
     /// Archives the entries `from..=upto` in segments of about `bytes`.
     fn add(&self, mut from: u64, upto: u64, bytes: u64) {
         // Writes may have been deferred while the real disk was under pressure.
         self.log.sync_ticket().write().unwrap();
-        while let Some(stretch) = self.log.stretch(from, upto, bytes) {
-            self.archive.add(&self.aof, &stretch, "n1").unwrap();
-            from = stretch.last + 1;
+        while let Some(range) = self.log.archive_range(from, upto, bytes) {
+            self.archive.add(&self.aof, &range, "n1").unwrap();
+            from = range.last + 1;
         }
     }
 
@@ -61,90 +61,90 @@ impl Place {
     }
 }
 
-fn on_both_disks(test: impl Fn(Place)) {
-    test(Place::new(&(Arc::new(MemoryDisk::new()) as _), Path::new("/data")));
+fn on_both_disks(test: impl Fn(Fixture)) {
+    test(Fixture::new(&(Arc::new(MemoryDisk::new()) as _), Path::new("/data")));
     let directory = tempfile::tempdir().unwrap();
-    test(Place::new(&(Arc::new(RealDisk) as _), directory.path()));
+    test(Fixture::new(&(Arc::new(RealDisk) as _), directory.path()));
 }
 
 #[test]
-fn only_what_counts_is_archived() {
-    on_both_disks(|mut place| {
-        place.log.append(&records(0..30, 1)).unwrap();
-        place.log.truncate_after(19).unwrap();
-        place.log.append(&records(20..50, 2)).unwrap();
-        place.log.append(&records(50..60, 2)).unwrap();
-        place.add(0, 54, u64::MAX);
+fn truncated_entries_are_not_archived() {
+    on_both_disks(|mut fixture| {
+        fixture.log.append(&records(0..30, 1)).unwrap();
+        fixture.log.truncate_after(19).unwrap();
+        fixture.log.append(&records(20..50, 2)).unwrap();
+        fixture.log.append(&records(50..60, 2)).unwrap();
+        fixture.add(0, 54, u64::MAX);
         let expected = [records(0..20, 1), records(20..55, 2)].concat();
-        assert_eq!(place.archived(0), expected);
-        assert_eq!(place.log.stretch(60, 100, 1), None);
+        assert_eq!(fixture.archived(0), expected);
+        assert_eq!(fixture.log.archive_range(60, 100, 1), None);
     });
 }
 
 #[test]
-fn segments_follow_one_another_and_are_told_of() {
-    on_both_disks(|mut place| {
+fn segments_are_contiguous_and_listed_in_the_manifest() {
+    on_both_disks(|mut fixture| {
         for first in (0..4000).step_by(50) {
-            place.log.append(&records(first..first + 50, 1)).unwrap();
+            fixture.log.append(&records(first..first + 50, 1)).unwrap();
         }
-        place.add(0, 3999, 100_000);
-        let segments = place.archive.segments().unwrap();
+        fixture.add(0, 3999, 100_000);
+        let segments = fixture.archive.segments().unwrap();
         assert!(segments.len() > 2, "{segments:?}");
         assert!(segments.windows(2).all(|pair| pair[0].last + 1 == pair[1].first));
-        assert_eq!(place.archived(0), records(0..4000, 1));
-        let late = place.archived(3990);
+        assert_eq!(fixture.archived(0), records(0..4000, 1));
+        let late = fixture.archived(3990);
         assert!(late.len() < 4000 && late.ends_with(&records(3990..4000, 1)));
-        let manifest = read_file(&*place.disk, &place.archive.dir().join("manifest.txt")).unwrap();
+        let manifest = read_file(&*fixture.disk, &fixture.archive.dir().join("manifest.txt")).unwrap();
         let manifest = String::from_utf8(manifest).unwrap();
         assert_eq!(manifest.lines().count(), 2 + segments.len());
         assert!(manifest.contains("2023-11-14T22:13:20.000Z"), "{manifest}");
 
         let covered = segments[1].last + 1;
-        assert_eq!(place.archive.prune(covered).unwrap(), 2);
-        assert_eq!(place.archive.segments().unwrap(), segments[2..]);
-        let manifest = read_file(&*place.disk, &place.archive.dir().join("manifest.txt")).unwrap();
+        assert_eq!(fixture.archive.prune(covered).unwrap(), 2);
+        assert_eq!(fixture.archive.segments().unwrap(), segments[2..]);
+        let manifest = read_file(&*fixture.disk, &fixture.archive.dir().join("manifest.txt")).unwrap();
         assert_eq!(String::from_utf8(manifest).unwrap().lines().count(), segments.len());
     });
 }
 
 #[test]
-fn of_two_who_archive_the_same_one_stays() {
-    on_both_disks(|mut place| {
-        place.log.append(&records(0..30, 1)).unwrap();
-        place.add(0, 9, u64::MAX);
-        place.add(0, 19, u64::MAX);
-        place.add(0, 14, u64::MAX);
-        let segments = place.archive.segments().unwrap();
+fn overlapping_segments_are_deduplicated() {
+    on_both_disks(|mut fixture| {
+        fixture.log.append(&records(0..30, 1)).unwrap();
+        fixture.add(0, 9, u64::MAX);
+        fixture.add(0, 19, u64::MAX);
+        fixture.add(0, 14, u64::MAX);
+        let segments = fixture.archive.segments().unwrap();
         assert_eq!(segments.iter().map(|it| (it.first, it.last)).collect::<Vec<_>>(), [(0, 19)]);
-        assert_eq!(place.archived(0), records(0..20, 1));
+        assert_eq!(fixture.archived(0), records(0..20, 1));
     });
 }
 
 #[test]
-fn what_is_not_there_is_not_archived() {
-    on_both_disks(|mut place| {
+fn archiving_purged_entries_fails() {
+    on_both_disks(|mut fixture| {
         for first in (0..100).step_by(10) {
-            place.log.append(&records(first..first + 10, 1)).unwrap();
+            fixture.log.append(&records(first..first + 10, 1)).unwrap();
         }
-        let stretch = place.log.stretch(0, 99, u64::MAX).unwrap();
-        place.log.purge_to(90, 1).unwrap();
-        place.log.append(&records(100..140, 1)).unwrap();
-        place.archive.add(&place.aof, &stretch, "n1").unwrap_err();
-        assert_eq!(place.archive.segments().unwrap(), []);
-        let missing = Archive::new(place.disk.clone(), Path::new("/no/such/directory"), "shard");
+        let range = fixture.log.archive_range(0, 99, u64::MAX).unwrap();
+        fixture.log.purge_to(90, 1).unwrap();
+        fixture.log.append(&records(100..140, 1)).unwrap();
+        fixture.archive.add(&fixture.aof, &range, "n1").unwrap_err();
+        assert_eq!(fixture.archive.segments().unwrap(), []);
+        let missing = Archive::new(fixture.disk.clone(), Path::new("/no/such/directory"), "shard");
         assert!(matches!(missing.segments(), Err(LogError::Io { .. })));
     });
 }
 
 #[test]
-fn a_changed_byte_and_a_missing_end_are_noticed() {
-    on_both_disks(|mut place| {
-        place.log.append(&records(0..30, 1)).unwrap();
-        place.add(0, 9, u64::MAX);
-        place.add(10, 19, u64::MAX);
-        let path = &place.archive.segments().unwrap()[0].path;
-        let file = place.disk.open(path, OpenMode::ReadWrite).unwrap();
-        let verify = || LogTail::new(place.disk.clone(), place.archive.dir()).read(|_| ());
+fn corruption_and_truncation_are_detected() {
+    on_both_disks(|mut fixture| {
+        fixture.log.append(&records(0..30, 1)).unwrap();
+        fixture.add(0, 9, u64::MAX);
+        fixture.add(10, 19, u64::MAX);
+        let path = &fixture.archive.segments().unwrap()[0].path;
+        let file = fixture.disk.open(path, OpenMode::ReadWrite).unwrap();
+        let verify = || LogTail::new(fixture.disk.clone(), fixture.archive.dir()).read(|_| ());
         verify().unwrap();
         let len = file.len().unwrap();
         let mut byte = [0];

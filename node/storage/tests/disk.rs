@@ -26,7 +26,7 @@ fn content(disk: &MemoryDisk, path: &str) -> Option<Vec<u8>> {
 }
 
 #[test]
-fn a_crash_keeps_a_prefix_of_what_was_not_synced_possibly_torn() {
+fn crash_keeps_a_possibly_torn_prefix_of_unsynced_writes() {
     let outcome = |seed| {
         let disk = disk_with_file(b"synced");
         let file = disk.open(Path::new(FILE), OpenMode::ReadWrite).unwrap();
@@ -53,7 +53,7 @@ fn a_crash_keeps_a_prefix_of_what_was_not_synced_possibly_torn() {
 }
 
 #[test]
-fn names_need_a_sync_of_their_directory() {
+fn rename_is_not_durable_without_directory_sync() {
     let outcome = |seed| {
         let disk = disk_with_file(b"old");
         let file = disk.open(Path::new("/d/tmp"), OpenMode::CreateNew).unwrap();
@@ -98,7 +98,7 @@ fn a_failed_sync_loses_its_bytes_although_the_next_one_succeeds() {
 }
 
 #[test]
-fn a_failed_write_writes_a_part() {
+fn failed_write_is_partial() {
     let disk = disk_with_file(b"");
     let file = disk.open(Path::new(FILE), OpenMode::ReadWrite).unwrap();
     disk.fail_writes(Fault::NoSpace, 2);
@@ -143,7 +143,7 @@ fn a_private_file_is_for_its_owner_only() {
 }
 
 #[test]
-fn a_full_disk_takes_only_what_needs_no_room() {
+fn full_disk_allows_only_overwrites_and_removals() {
     let disk = disk_with_file(b"abcd");
     let file = disk.open(Path::new(FILE), OpenMode::ReadWrite).unwrap();
     disk.set_full(true);
@@ -153,12 +153,12 @@ fn a_full_disk_takes_only_what_needs_no_room() {
     assert_eq!(created.unwrap_err().kind(), io::ErrorKind::StorageFull);
     disk.remove_file(Path::new(FILE)).unwrap();
     assert_eq!(disk.fault_count(), 2);
-    disk.mend();
+    disk.clear_faults();
     disk.open(Path::new("/d/new"), OpenMode::CreateNew).unwrap();
 }
 
 #[test]
-fn a_process_that_ends_leaves_what_it_has_written() {
+fn process_crash_keeps_unsynced_writes() {
     let disk = disk_with_file(b"synced");
     let mounted = disk.mount();
     let file = mounted.open(Path::new(FILE), OpenMode::ReadWrite).unwrap();

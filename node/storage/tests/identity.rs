@@ -44,7 +44,7 @@ fn a_directory_has_one_owner_at_a_time() {
 }
 
 #[test]
-fn a_corrupt_identity_is_refused_by_name() {
+fn corrupt_node_id_is_rejected_with_its_path() {
     let rows: [&[u8]; 6] = [
         b"",
         b"\n",

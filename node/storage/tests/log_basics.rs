@@ -11,7 +11,7 @@ use quoris_storage::{
 
 /// Small enough that a handful of records fills a segment and the cache.
 const SMALL: LogOptions =
-    LogOptions { segment_bytes: 400, spare_bytes: 1200, cache_bytes: 300, late_bytes: usize::MAX };
+    LogOptions { segment_bytes: 400, spare_bytes: 1200, cache_bytes: 300, deferred_bytes: usize::MAX };
 
 fn on_both_disks(test: impl Fn(Arc<dyn Disk>, &Path)) {
     test(Arc::new(MemoryDisk::new()), Path::new("/data/aof"));
@@ -55,7 +55,7 @@ fn an_empty_log_has_no_position() {
 }
 
 #[test]
-fn what_is_appended_is_read_before_and_after_reopening() {
+fn appended_records_are_readable_before_and_after_reopening() {
     on_both_disks(|disk, dir| {
         let all = records(0..40, 1);
         let mut log = open(&disk, dir);
@@ -73,19 +73,19 @@ fn what_is_appended_is_read_before_and_after_reopening() {
 }
 
 #[test]
-fn what_is_released_from_memory_is_read_from_the_segments() {
+fn evicted_records_are_read_from_segments() {
     on_both_disks(|disk, dir| {
         let all = records(0..40, 1);
         let roomy = LogOptions { cache_bytes: 1 << 20, ..SMALL };
         let mut log = Log::open(disk.clone(), dir, roomy).unwrap();
         append(&mut log, &all);
         let (whole, one) = (log.cached_bytes(), log.cached_bytes() / 40);
-        log.release(9, 0);
+        log.evict_cached(9, 0);
         assert_eq!(log.cached_bytes(), whole - 10 * one, "later records stay cached");
-        log.release(39, 5 * one);
+        log.evict_cached(39, 5 * one);
         assert_eq!(log.cached_bytes(), 5 * one);
         assert_eq!(log.read(0, 40, usize::MAX).unwrap(), all);
-        log.release(39, 0);
+        log.evict_cached(39, 0);
         append(&mut log, &records(40..42, 1));
         assert_eq!(log.cached_bytes(), 2 * one);
         assert_eq!(log.read(0, 42, usize::MAX).unwrap(), records(0..42, 1));
@@ -146,9 +146,9 @@ fn purging_removes_covered_segments_and_is_remembered() {
         let before = (disk.list(dir).unwrap().len(), log.bytes_since_purge());
         log.purge_to(19, 1).unwrap();
         assert_eq!(disk.list(dir).unwrap().len(), before.0 + 1, "with the purge mark");
-        log.take_surplus().remove().unwrap();
+        log.take_obsolete().remove().unwrap();
         assert!(disk.list(dir).unwrap().len() < before.0);
-        assert!(log.take_surplus().is_empty());
+        assert!(log.take_obsolete().is_empty());
         assert!(log.bytes_since_purge() < before.1);
         log.purge_to(3, 1).unwrap();
         for log in [log, open(&disk, dir)] {
@@ -168,14 +168,14 @@ fn count(disk: &Arc<dyn Disk>, dir: &Path, extension: &str) -> usize {
 }
 
 #[test]
-fn files_of_purged_segments_are_used_again_within_bounds_and_not_after_a_restart() {
+fn purged_segments_are_recycled_up_to_the_limit_but_not_after_restart() {
     on_both_disks(|disk, dir| {
         let mut log = open(&disk, dir);
         for record in records(0..30, 1) {
             append(&mut log, &[record]);
         }
         log.purge_to(27, 1).unwrap();
-        log.take_surplus().remove().unwrap();
+        log.take_obsolete().remove().unwrap();
         let spares = count(&disk, dir, ".spare");
         assert!((2..=3).contains(&spares), "as many as fit, {spares}");
         let files = disk.list(dir).unwrap().len();
@@ -193,7 +193,7 @@ fn files_of_purged_segments_are_used_again_within_bounds_and_not_after_a_restart
 }
 
 #[test]
-fn a_directory_of_the_first_format_is_refused_by_name() {
+fn format_1_directory_is_rejected() {
     on_both_disks(|disk, dir| {
         drop(open(&disk, dir));
         let path = dir.join("00000000000000000000.aof");
@@ -265,7 +265,7 @@ fn the_first_record_may_have_any_index() {
 }
 
 #[test]
-fn segments_are_readable_by_a_person() {
+fn segments_contain_readable_resp() {
     on_both_disks(|disk, dir| {
         append(&mut open(&disk, dir), &records(0..2, 1));
         let file = disk

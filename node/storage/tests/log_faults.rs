@@ -47,7 +47,7 @@ fn a_full_disk_stops_the_log_and_a_restart_finds_what_was_synced() {
 }
 
 #[test]
-fn a_failed_sync_is_not_forgiven_by_a_second_one() {
+fn failed_sync_is_permanent() {
     let disk = MemoryDisk::new();
     let mut log = open(&disk);
     log.append(&[record(0)]).unwrap();
@@ -75,7 +75,7 @@ fn a_missing_sync_is_noticed() {
 }
 
 #[test]
-fn a_handle_from_before_a_crash_is_dead() {
+fn handles_are_invalid_after_a_crash() {
     let disk = MemoryDisk::new();
     let (mount, mut log) = (disk.mount(), open(&disk));
     log.append(&[record(0)]).unwrap();
@@ -85,7 +85,7 @@ fn a_handle_from_before_a_crash_is_dead() {
 }
 
 #[test]
-fn foreign_files_and_missing_segments_are_refused_by_name() {
+fn foreign_files_and_missing_segments_are_rejected_with_their_path() {
     let small = LogOptions {
         segment_bytes: 100,
         spare_bytes: 300,
@@ -109,7 +109,7 @@ fn foreign_files_and_missing_segments_are_refused_by_name() {
 }
 
 #[test]
-fn one_sync_serves_the_tickets_that_wait_for_it() {
+fn one_sync_covers_all_earlier_tickets() {
     let disk = MemoryDisk::new();
     let mut log = open(&disk);
     let mut tickets = Vec::new();
@@ -151,7 +151,7 @@ fn the_log_thread_completes_in_order_and_finishes_its_queue_when_dropped() {
 }
 
 #[test]
-fn every_waiting_ticket_hears_of_a_failed_sync() {
+fn failed_sync_is_reported_to_every_waiting_ticket() {
     let disk = MemoryDisk::new();
     let mut log = open(&disk);
     disk.fail_syncs(Fault::Io, 1);
@@ -183,7 +183,7 @@ fn a_completion_may_hold_the_last_handle_of_its_syncer() {
 }
 
 #[test]
-fn all_modes_but_one_complete_at_once_and_they_differ_in_what_they_sync() {
+fn non_blocking_modes_complete_inline_and_differ_in_syncing() {
     let cases = [
         (Syncer::inline(), true),
         (Syncer::every_second("log").unwrap(), true),
@@ -207,7 +207,7 @@ fn all_modes_but_one_complete_at_once_and_they_differ_in_what_they_sync() {
 }
 
 #[test]
-fn nobody_hears_of_anything_before_the_large_record_ahead_of_it_is_written() {
+fn callbacks_wait_for_earlier_deferred_writes() {
     const LARGE: usize = 3 << 20;
     let syncers = [
         Syncer::inline(),
@@ -261,7 +261,7 @@ fn a_large_record_that_cannot_be_written_stops_the_log() {
 }
 
 #[test]
-fn a_failed_sync_behind_the_back_of_the_clients_stops_the_next_append() {
+fn failed_background_sync_fails_the_next_append() {
     let disk = MemoryDisk::new();
     let mut log = open(&disk);
     log.append(&[record(0)]).unwrap();
@@ -326,7 +326,7 @@ fn a_wiped_log_stays_empty_and_a_foreign_directory_is_not_wiped() {
 
 /// After a failed sync, the next process still finds the data in the page cache.
 #[test]
-fn what_is_found_after_a_failed_sync_survives_a_power_cut() {
+fn records_recovered_after_a_failed_sync_survive_power_failure() {
     for seed in 0..20 {
         let disk = MemoryDisk::new();
         let mut log = open(&disk);
@@ -383,7 +383,7 @@ fn indexes(log: &Log) -> Vec<u64> {
 }
 
 #[test]
-fn a_crash_at_any_point_of_a_purge_leaves_all_that_follows_it() {
+fn crash_during_purge_keeps_all_later_records() {
     for seed in 0..60 {
         let disk = MemoryDisk::new();
         let (mut log, purge) = half_purged(&disk);
@@ -398,7 +398,7 @@ fn a_crash_at_any_point_of_a_purge_leaves_all_that_follows_it() {
 }
 
 #[test]
-fn a_purge_that_comes_after_its_log_was_closed_leaves_the_next_one_alone() {
+fn purge_of_a_closed_log_does_not_affect_the_reopened_log() {
     let disk = MemoryDisk::new();
     let (log, purge) = half_purged(&disk);
     drop(log);

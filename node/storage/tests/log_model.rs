@@ -13,7 +13,7 @@ use quoris_storage::{Disk, Log, LogError, LogOptions, MemoryDisk, Record, Record
 
 const DIR: &str = "/data/aof";
 const OPTIONS: LogOptions =
-    LogOptions { segment_bytes: 600, spare_bytes: 2000, cache_bytes: 400, late_bytes: 90 };
+    LogOptions { segment_bytes: 600, spare_bytes: 2000, cache_bytes: 400, deferred_bytes: 90 };
 
 #[derive(Clone, Debug)]
 enum Op {
@@ -109,7 +109,7 @@ impl Content {
     }
 }
 
-struct World {
+struct Harness {
     disk: MemoryDisk,
     log: Log,
     now: Content,
@@ -124,12 +124,12 @@ struct World {
     truncated: usize,
 }
 
-impl World {
-    fn new() -> World {
+impl Harness {
+    fn new() -> Harness {
         let disk = MemoryDisk::new();
         let log = Log::open(disk.mount(), Path::new(DIR), OPTIONS).unwrap();
         let now = Content::default();
-        World {
+        Harness {
             disk,
             log,
             possible: vec![now.clone()],
@@ -148,7 +148,7 @@ impl World {
             Op::Purge { parts } => self.purge(parts),
             Op::Sync => {
                 let outcome = self.log.sync_ticket().run();
-                self.settle(outcome.map_err(LogErrorOrIo::Io), true);
+                self.check_outcome(outcome.map_err(LogErrorOrIo::Io), true);
             }
             Op::Relax { relaxed } => {
                 self.log.set_relaxed(relaxed);
@@ -177,7 +177,7 @@ impl World {
             self.possible.push(self.now.clone());
         }
         let outcome = self.log.append(&records);
-        self.settle(outcome.map_err(LogErrorOrIo::Log), false);
+        self.check_outcome(outcome.map_err(LogErrorOrIo::Log), false);
     }
 
     fn truncate(&mut self, kept: u8) {
@@ -192,7 +192,7 @@ impl World {
         self.now.truncate(last_kept);
         self.possible.push(self.now.clone());
         let outcome = self.log.truncate_after(last_kept);
-        self.settle(outcome.map_err(LogErrorOrIo::Log), false);
+        self.check_outcome(outcome.map_err(LogErrorOrIo::Log), false);
     }
 
     fn purge(&mut self, parts: u8) {
@@ -217,12 +217,12 @@ impl World {
             self.possible.extend(before);
         }
         self.truncated = 0;
-        self.settle(outcome.map_err(LogErrorOrIo::Log), false);
+        self.check_outcome(outcome.map_err(LogErrorOrIo::Log), false);
     }
 
     /// After a success the log must agree with the model; after a failure the
     /// power must be out, and the node restarts.
-    fn settle(&mut self, outcome: Result<(), LogErrorOrIo>, synced: bool) {
+    fn check_outcome(&mut self, outcome: Result<(), LogErrorOrIo>, synced: bool) {
         match (outcome, self.outage) {
             (Ok(()), _) => {
                 assert_eq!(self.log.last(), self.now.last());
@@ -243,7 +243,7 @@ impl World {
         self.log = Log::open(self.disk.mount(), Path::new(DIR), OPTIONS).unwrap();
         assert_eq!(Content::of(&self.log), self.now);
         if !self.relaxed {
-            self.settle(Ok(()), true);
+            self.check_outcome(Ok(()), true);
         }
     }
 
@@ -325,13 +325,13 @@ proptest! {
     #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn a_log_is_a_list_that_a_crash_can_only_shorten_to_what_was_synced(ops in ops()) {
-        let mut world = World::new();
+    fn recovery_yields_a_state_since_the_last_sync(ops in ops()) {
+        let mut world = Harness::new();
         for op in &ops {
-            world.run(op);
+            harness.run(op);
         }
-        let seed = world.outage.unwrap_or(7);
-        world.crash(seed);
+        let seed = harness.outage.unwrap_or(7);
+        harness.crash(seed);
     }
 
     #[test]

@@ -36,7 +36,7 @@ fn content(meta: &dyn Meta) -> Pairs {
     meta.scan(b"").unwrap().into_iter().collect()
 }
 
-struct World {
+struct Harness {
     disk: MemoryDisk,
     meta: DiskMeta,
     now: Pairs,
@@ -44,7 +44,7 @@ struct World {
     outage: Option<u64>,
 }
 
-impl World {
+impl Harness {
     fn run(&mut self, op: &Op) {
         match *op {
             Op::Put(key, size) => {
@@ -52,17 +52,17 @@ impl World {
                 self.now.insert(vec![key], value.clone());
                 self.possible.push(self.now.clone());
                 let outcome = self.meta.put(&[key], &value);
-                self.settle(outcome, false);
+                self.check_outcome(outcome, false);
             }
             Op::Delete(key) => {
                 self.now.remove([key].as_slice());
                 self.possible.push(self.now.clone());
                 let outcome = self.meta.delete(&[key]);
-                self.settle(outcome, false);
+                self.check_outcome(outcome, false);
             }
             Op::Flush => {
                 let outcome = self.meta.flush();
-                self.settle(outcome, true);
+                self.check_outcome(outcome, true);
             }
             Op::Crash(seed) => self.crash(seed),
             Op::CutPower(changes, seed) if self.outage.is_none() => {
@@ -73,7 +73,7 @@ impl World {
         }
     }
 
-    fn settle(&mut self, outcome: Result<(), MetaError>, durable: bool) {
+    fn check_outcome(&mut self, outcome: Result<(), MetaError>, durable: bool) {
         match (outcome, self.outage) {
             (Ok(()), _) => {
                 assert_eq!(content(&self.meta), self.now);
@@ -101,21 +101,21 @@ proptest! {
     #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn a_crash_brings_back_at_least_what_was_flushed(ops in ops()) {
+    fn crash_keeps_all_flushed_changes(ops in ops()) {
         let disk = MemoryDisk::new();
         let meta = DiskMeta::open(disk.mount(), Path::new(DIR)).unwrap();
-        let mut world = World {
+        let mut world = Harness {
             disk, meta, now: Pairs::new(), possible: vec![Pairs::new()], outage: None,
         };
         for op in &ops {
-            world.run(op);
+            harness.run(op);
         }
-        world.crash(world.outage.unwrap_or(3));
+        harness.crash(harness.outage.unwrap_or(3));
     }
 }
 
 #[test]
-fn it_is_an_ordered_map_that_survives_reopening() {
+fn store_is_an_ordered_map_that_survives_reopening() {
     let disk = MemoryDisk::new();
     let open = || DiskMeta::open(disk.mount(), Path::new(DIR)).unwrap();
     let meta = open();
@@ -139,16 +139,16 @@ fn it_is_an_ordered_map_that_survives_reopening() {
 }
 
 #[test]
-fn changes_go_on_while_a_thread_writes_the_file_anew() {
+fn writes_continue_during_background_compaction() {
     let directory = tempfile::tempdir().unwrap();
     let open =
         || DiskMeta::open_with(Arc::new(RealDisk), directory.path(), Compaction::Thread).unwrap();
     let mut expected = Pairs::new();
-    for life in 0..3u8 {
+    for run in 0..3u8 {
         let meta = open();
-        assert!(content(&meta) == expected, "run {life}");
+        assert!(content(&meta) == expected, "run {run}");
         for round in 0..2000u32 {
-            let (key, value) = (vec![round as u8 % 7, life], round.to_le_bytes().repeat(200));
+            let (key, value) = (vec![round as u8 % 7, run], round.to_le_bytes().repeat(200));
             meta.put(&key, &value).unwrap();
             if round % 50 == 0 {
                 meta.flush().unwrap();
@@ -162,7 +162,7 @@ fn changes_go_on_while_a_thread_writes_the_file_anew() {
 }
 
 #[test]
-fn a_new_file_that_cannot_be_written_is_tried_again_later() {
+fn failed_compaction_is_retried() {
     let directory = tempfile::tempdir().unwrap();
     let meta = DiskMeta::open(Arc::new(RealDisk), directory.path()).unwrap();
     let in_the_way = directory.path().join("meta.tmp");
@@ -177,7 +177,7 @@ fn a_new_file_that_cannot_be_written_is_tried_again_later() {
 }
 
 #[test]
-fn rewriting_one_key_for_ever_does_not_grow_the_file_for_ever() {
+fn file_size_is_bounded_under_overwrites() {
     let disk = MemoryDisk::new();
     let meta = DiskMeta::open(disk.mount(), Path::new(DIR)).unwrap();
     for round in 0..1000u32 {
@@ -189,7 +189,7 @@ fn rewriting_one_key_for_ever_does_not_grow_the_file_for_ever() {
 }
 
 #[test]
-fn damage_and_failure_are_told_apart_from_a_torn_tail() {
+fn corruption_and_sync_failure_are_reported() {
     let disk = MemoryDisk::new();
     let path = Path::new(DIR).join("meta.log");
     let meta = DiskMeta::open(disk.mount(), Path::new(DIR)).unwrap();
@@ -207,7 +207,7 @@ fn damage_and_failure_are_told_apart_from_a_torn_tail() {
 }
 
 #[test]
-fn what_is_found_after_a_failed_sync_survives_a_power_cut() {
+fn changes_recovered_after_a_failed_sync_survive_power_failure() {
     for seed in 0..20 {
         let disk = MemoryDisk::new();
         let meta = DiskMeta::open(disk.mount(), Path::new(DIR)).unwrap();

@@ -26,8 +26,8 @@ fn open(disk: &MemoryDisk) -> Snapshots {
 
 fn try_save(snapshots: &Snapshots, index: u64) -> Result<SnapshotFile, SnapshotError> {
     let mut writer = snapshots.begin(&meta(index))?;
-    for piece in payload(index).chunks(700) {
-        writer.write(piece)?;
+    for chunk in payload(index).chunks(700) {
+        writer.write(chunk)?;
     }
     writer.finish()
 }
@@ -44,7 +44,7 @@ fn assert_is(snapshot: &SnapshotFile, index: u64) {
 }
 
 #[test]
-fn the_newest_is_found_again_on_both_disks() {
+fn latest_snapshot_is_found_after_reopening() {
     let directory = tempfile::tempdir().unwrap();
     let disks: [(Arc<dyn Disk>, &Path); 2] =
         [(Arc::new(MemoryDisk::new()), Path::new(DIR)), (Arc::new(RealDisk), directory.path())];
@@ -84,13 +84,13 @@ fn a_crash_at_any_step_leaves_the_old_snapshot_or_the_new() {
 }
 
 #[test]
-fn a_snapshot_that_begins_wrongly_or_is_refused_gives_way_to_the_one_before() {
+fn corrupt_or_quarantined_snapshot_falls_back_to_the_previous_one() {
     let disk = MemoryDisk::new();
     let snapshots = open(&disk);
     save(&snapshots, 5);
     save(&snapshots, 6);
     let new = save(&snapshots, 7);
-    snapshots.refuse(&new).unwrap();
+    snapshots.quarantine(&new).unwrap();
     let new = snapshots.latest().unwrap().unwrap();
     assert_is(&new, 6);
     for offset in 0..35 {
@@ -113,7 +113,7 @@ fn a_snapshot_of_another_group_is_refused() {
 }
 
 #[test]
-fn a_transfer_resumes_where_it_broke_off() {
+fn interrupted_transfer_resumes() {
     let source = save(&open(&MemoryDisk::new()), 30);
     let disk = MemoryDisk::new();
     let snapshots = open(&disk);
@@ -174,7 +174,7 @@ fn leftovers_are_removed_and_a_full_disk_is_an_error() {
 }
 
 #[test]
-fn a_snapshot_of_an_earlier_build_is_written_anew() {
+fn legacy_snapshot_is_converted() {
     let disk = MemoryDisk::new();
     drop(open(&disk));
     let meta = meta(8);

@@ -8,11 +8,11 @@ use alloc::string::ToString;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
-use crate::change::{Change, Outcome, Refusal};
+use crate::change::{Change, ChangeOutcome, ChangeError};
 use crate::departure::Departure;
 use crate::functions::Functions;
 use crate::id::{Epoch, JobId, NodeId, ShardId, Term};
-use crate::migration::{Migration, Order, Phase, Side, Step};
+use crate::migration::{Migration, MigrationSpec, Phase, Side, Step};
 use crate::node::{Address, Node};
 use crate::plan::{Plan, SHARD_MEMBERS_MAX, check_voters, revise_voters};
 use crate::slot::{SLOT_COUNT, Slot, SlotMap, SlotRange, to_ranges};
@@ -21,21 +21,21 @@ use crate::users::{USERS_BYTES_MAX, UserChange, Users};
 
 /// The effect of an accepted change, which determines whether the epoch advances.
 enum Effect {
-    Nothing,
+    NoChange,
     /// A change that clients cannot observe. The epoch stays the same.
-    Quiet,
+    Internal,
     /// A change that clients can observe. The epoch advances.
-    Noticeable,
+    ClientVisible,
 }
 
-use Effect::{Nothing, Noticeable, Quiet};
+use Effect::{NoChange, ClientVisible, Internal};
 
 impl Topology {
     /// Applies one entry of the topology group's log.
-    pub fn apply(&mut self, change: Change) -> Outcome {
+    pub fn apply(&mut self, change: Change) -> ChangeOutcome {
         let effect = match change {
             Change::Form(plan) => self.form(&plan),
-            _ if self.cluster.is_none() => Err(Refusal::NotFormed),
+            _ if self.cluster.is_none() => Err(ChangeError::NotFormed),
             Change::SetAddress { node, address } => self.set_address(node, address),
             Change::SetLeader { shard, node, term } => self.set_leader(shard, node, term),
             Change::AddNode(node) => self.add_node(node),
@@ -46,317 +46,317 @@ impl Topology {
             Change::ReleaseSlots { shard, slots } => self.release_slots(shard, &slots),
             Change::SetVoters { voters } => self.set_voters(voters),
             Change::SetFunctions(functions) => self.set_functions(functions),
-            Change::FollowFunctions { shard, version } => self.follow_functions(shard, version),
+            Change::FollowFunctions { shard, version } => self.set_shard_function_version(shard, version),
             Change::SetUsers(change) => self.set_users(change),
-            Change::StartMigrations { orders, at_ms } => self.start_all(&orders, at_ms),
-            Change::AdvanceMigration { id, step, at_ms } => self.advance(id, step, at_ms),
-            Change::SettleMigration { id, side } => self.settle(id, side),
+            Change::StartMigrations { orders, at_ms } => self.start_migrations(&orders, at_ms),
+            Change::AdvanceMigration { id, step, at_ms } => self.advance_migration(id, step, at_ms),
+            Change::SettleMigration { id, side } => self.settle_migration(id, side),
         };
         match effect {
-            Ok(Nothing) => Outcome::Unchanged,
-            Ok(Quiet) => Outcome::Applied { epoch: self.epoch },
-            Ok(Noticeable) => {
+            Ok(NoChange) => ChangeOutcome::Unchanged,
+            Ok(Internal) => ChangeOutcome::Applied { epoch: self.epoch },
+            Ok(ClientVisible) => {
                 self.epoch = self.epoch.next();
-                Outcome::Applied { epoch: self.epoch }
+                ChangeOutcome::Applied { epoch: self.epoch }
             }
-            Err(refusal) => Outcome::Refused(refusal),
+            Err(rejection) => ChangeOutcome::Rejected(rejection),
         }
     }
 
-    fn form(&mut self, plan: &Plan) -> Result<Effect, Refusal> {
+    fn form(&mut self, plan: &Plan) -> Result<Effect, ChangeError> {
         match self.cluster {
-            Some(cluster) if cluster == plan.cluster_id => return Ok(Nothing),
-            Some(_) => return Err(Refusal::AlreadyFormed),
+            Some(cluster) if cluster == plan.cluster_id => return Ok(NoChange),
+            Some(_) => return Err(ChangeError::AlreadyFormed),
             None => {}
         }
-        plan.validate().map_err(|error| Refusal::BadPlan(error.to_string()))?;
-        *self = Self::of_plan(plan);
-        Ok(Quiet)
+        plan.validate().map_err(|error| ChangeError::InvalidPlan(error.to_string()))?;
+        *self = Self::from_plan(plan);
+        Ok(Internal)
     }
 
-    fn set_address(&mut self, id: NodeId, address: Address) -> Result<Effect, Refusal> {
-        address.check_unless_unknown().map_err(Refusal::BadAddress)?;
-        let node = self.nodes.get_mut(&id).ok_or(Refusal::UnknownNode(id))?;
+    fn set_address(&mut self, id: NodeId, address: Address) -> Result<Effect, ChangeError> {
+        address.check_allowing_empty_host().map_err(ChangeError::InvalidAddress)?;
+        let node = self.nodes.get_mut(&id).ok_or(ChangeError::UnknownNode(id))?;
         if node.address() == address {
-            return Ok(Nothing);
+            return Ok(NoChange);
         }
-        node.relocate(address);
-        Ok(Noticeable)
+        node.set_address(address);
+        Ok(ClientVisible)
     }
 
-    fn set_leader(&mut self, id: ShardId, node: NodeId, term: Term) -> Result<Effect, Refusal> {
+    fn set_leader(&mut self, id: ShardId, node: NodeId, term: Term) -> Result<Effect, ChangeError> {
         let epoch = self.epoch.next();
         let shard = self.shard_mut(id)?;
         if term < shard.term {
-            return Ok(Nothing);
+            return Ok(NoChange);
         }
         if !shard.members.contains(&node) {
-            return Err(Refusal::NotAMember { node, shard: id });
+            return Err(ChangeError::NotAMember { node, shard: id });
         }
         match shard.leader {
-            Some(leader) if leader == node && term == shard.term => return Ok(Nothing),
+            Some(leader) if leader == node && term == shard.term => return Ok(NoChange),
             Some(leader) if term == shard.term => {
-                return Err(Refusal::SecondLeader { shard: id, term, leader });
+                return Err(ChangeError::ConflictingLeader { shard: id, term, leader });
             }
             Some(leader) if leader == node => {
                 shard.term = term;
-                return Ok(Quiet);
+                return Ok(Internal);
             }
             _ => {}
         }
         shard.leader = Some(node);
         shard.term = term;
         shard.config_epoch = epoch;
-        Ok(Noticeable)
+        Ok(ClientVisible)
     }
 
-    fn add_node(&mut self, node: Node) -> Result<Effect, Refusal> {
-        if self.is_there(&node)? {
-            return Ok(Nothing);
+    fn add_node(&mut self, node: Node) -> Result<Effect, ChangeError> {
+        if self.is_already_added(&node)? {
+            return Ok(NoChange);
         }
         let shard = self.shard_mut(node.shard)?;
         if shard.members.len() >= SHARD_MEMBERS_MAX {
-            return Err(Refusal::FullShard(node.shard));
+            return Err(ChangeError::ShardFull(node.shard));
         }
-        if !shard.has_begun() {
-            return Err(Refusal::UnbegunShard(node.shard));
+        if !shard.is_bootstrapped() {
+            return Err(ChangeError::ShardNotBootstrapped(node.shard));
         }
         shard.members.push(node.id);
         self.nodes.insert(node.id, node);
-        Ok(Noticeable)
+        Ok(ClientVisible)
     }
 
-    fn add_shard(&mut self, node: Node) -> Result<Effect, Refusal> {
-        if self.is_there(&node)? {
-            return Ok(Nothing);
+    fn add_shard(&mut self, node: Node) -> Result<Effect, ChangeError> {
+        if self.is_already_added(&node)? {
+            return Ok(NoChange);
         }
         let id = node.shard;
         if self.shard(id).is_some() {
-            return Err(Refusal::KnownShard(id));
+            return Err(ChangeError::ShardExists(id));
         }
         if self.shards.len() >= usize::from(SLOT_COUNT) {
-            return Err(Refusal::TooManyShards);
+            return Err(ChangeError::TooManyShards);
         }
         let config_epoch = self.epoch.next();
         let (members, leader, term) = ([node.id].into(), None, Term(0));
         let function_version = 0;
         self.shards.push(Shard { id, members, leader, term, config_epoch, function_version });
         self.nodes.insert(node.id, node);
-        Ok(Noticeable)
+        Ok(ClientVisible)
     }
 
     /// Returns whether an identical node is already recorded, or an error if the node cannot be
     /// added.
-    fn is_there(&self, node: &Node) -> Result<bool, Refusal> {
-        node.address().check().map_err(Refusal::BadAddress)?;
+    fn is_already_added(&self, node: &Node) -> Result<bool, ChangeError> {
+        node.address().check().map_err(ChangeError::InvalidAddress)?;
         match self.node_by_raft_id(node.id.raft_id()) {
             Some(known) if known == node => Ok(true),
-            Some(known) if known.id == node.id => Err(Refusal::KnownNode(node.id)),
-            Some(known) => Err(Refusal::SameRaftId(known.id, node.id)),
-            None if self.was_removed(node.id.raft_id()) => Err(Refusal::RemovedNode(node.id)),
+            Some(known) if known.id == node.id => Err(ChangeError::NodeExists(node.id)),
+            Some(known) => Err(ChangeError::RaftIdCollision(known.id, node.id)),
+            None if self.was_removed(node.id.raft_id()) => Err(ChangeError::RemovedNode(node.id)),
             None => Ok(false),
         }
     }
 
-    fn remove_node(&mut self, id: NodeId) -> Result<Effect, Refusal> {
-        let Some(home) = self.node(id).map(|node| node.shard) else { return Ok(Nothing) };
+    fn remove_node(&mut self, id: NodeId) -> Result<Effect, ChangeError> {
+        let Some(shard_id) = self.node(id).map(|node| node.shard) else { return Ok(NoChange) };
         if self.nodes.len() == 1 {
-            return Err(Refusal::LastNode(id));
+            return Err(ChangeError::LastNode(id));
         }
-        let place = self.place_of(home)?;
-        let is_last = self.shards[place].members == [id];
-        if is_last && (!self.slots_of(home).is_empty() || self.is_in_a_job(home)) {
-            return Err(Refusal::LastMember { node: id, shard: home });
+        let position = self.shard_position(shard_id)?;
+        let is_last = self.shards[position].members == [id];
+        if is_last && (!self.slots_of(shard_id).is_empty() || self.has_active_migration(shard_id)) {
+            return Err(ChangeError::LastMember { node: id, shard: shard_id });
         }
         if is_last {
-            self.shards.remove(place);
-            self.slots.close_gap(place);
-            self.settle_for(home);
+            self.shards.remove(position);
+            self.slots.remove_shard(position);
+            self.settle_removed_shard(shard_id);
         } else {
-            let shard = &mut self.shards[place];
+            let shard = &mut self.shards[position];
             shard.members.retain(|member| *member != id);
             shard.leader = shard.leader.filter(|leader| *leader != id);
         }
         let node = self.nodes.remove(&id).expect("the node was looked up above");
-        self.record_departure(Departure { node, shard_position: place, successor: None });
+        self.record_departure(Departure { node, shard_position: position, successor: None });
         self.removed.insert(id);
         self.voters.retain(|voter| *voter != id);
         if self.voters.is_empty() {
             self.voters = revise_voters(self.nodes.values(), &[], |_| true);
         }
-        Ok(Noticeable)
+        Ok(ClientVisible)
     }
 
-    fn set_successor(&mut self, id: NodeId, successor: NodeId) -> Result<Effect, Refusal> {
+    fn set_successor(&mut self, id: NodeId, successor: NodeId) -> Result<Effect, ChangeError> {
         let successor = Some(successor);
         if let Some(known) = self.departures.iter_mut().find(|known| known.node.id == id) {
             let before = core::mem::replace(&mut known.successor, successor);
-            return Ok(if before == successor { Nothing } else { Quiet });
+            return Ok(if before == successor { NoChange } else { Internal });
         }
-        let node = self.node(id).ok_or(Refusal::UnknownNode(id))?.clone();
-        let shard_position = self.place_of(node.shard)?;
+        let node = self.node(id).ok_or(ChangeError::UnknownNode(id))?.clone();
+        let shard_position = self.shard_position(node.shard)?;
         self.record_departure(Departure { node, shard_position, successor });
-        Ok(Quiet)
+        Ok(Internal)
     }
 
-    fn assign_slots(&mut self, id: ShardId, ranges: &[SlotRange]) -> Result<Effect, Refusal> {
-        let place = self.place_of(id)?;
-        let moving = self.moving_slots();
-        for slot in all_of(ranges)? {
+    fn assign_slots(&mut self, id: ShardId, ranges: &[SlotRange]) -> Result<Effect, ChangeError> {
+        let position = self.shard_position(id)?;
+        let moving = self.migrating_slots();
+        for slot in expand_ranges(ranges)? {
             match self.shard_of(slot) {
                 Some(owner) if owner.id != id => {
-                    return Err(Refusal::OwnedSlot { slot, shard: owner.id });
+                    return Err(ChangeError::SlotAlreadyOwned { slot, shard: owner.id });
                 }
-                _ => self.check_at_rest(&moving, slot)?,
+                _ => self.check_not_migrating(&moving, slot)?,
             }
         }
-        Ok(self.hand_over(ranges, Some(place)))
+        Ok(self.set_slot_owner(ranges, Some(position)))
     }
 
-    fn release_slots(&mut self, id: ShardId, ranges: &[SlotRange]) -> Result<Effect, Refusal> {
-        let place = self.place_of(id)?;
-        let moving = self.moving_slots();
-        for slot in all_of(ranges)? {
-            if self.slots.owner(slot).is_some_and(|owner| owner != place) {
-                return Err(Refusal::ForeignSlot { slot, shard: id });
+    fn release_slots(&mut self, id: ShardId, ranges: &[SlotRange]) -> Result<Effect, ChangeError> {
+        let position = self.shard_position(id)?;
+        let moving = self.migrating_slots();
+        for slot in expand_ranges(ranges)? {
+            if self.slots.owner(slot).is_some_and(|owner| owner != position) {
+                return Err(ChangeError::SlotNotOwned { slot, shard: id });
             }
-            self.check_at_rest(&moving, slot)?;
+            self.check_not_migrating(&moving, slot)?;
         }
-        Ok(self.hand_over(ranges, None))
+        Ok(self.set_slot_owner(ranges, None))
     }
 
-    fn set_voters(&mut self, voters: Vec<NodeId>) -> Result<Effect, Refusal> {
+    fn set_voters(&mut self, voters: Vec<NodeId>) -> Result<Effect, ChangeError> {
         check_voters(&voters, |node| self.node(node).is_some())
-            .map_err(|error| Refusal::BadVoters(error.to_string()))?;
+            .map_err(|error| ChangeError::InvalidVoters(error.to_string()))?;
         if self.voters == voters {
-            return Ok(Nothing);
+            return Ok(NoChange);
         }
         self.voters = voters;
-        Ok(Quiet)
+        Ok(Internal)
     }
 
-    fn set_functions(&mut self, functions: Functions) -> Result<Effect, Refusal> {
-        self.place_of(functions.origin)?;
+    fn set_functions(&mut self, functions: Functions) -> Result<Effect, ChangeError> {
+        self.shard_position(functions.origin)?;
         if self.functions() == Some(&functions) {
-            return Ok(Nothing);
+            return Ok(NoChange);
         }
         let version = self.function_version();
         if functions.version != version + 1 {
-            return Err(Refusal::OtherFunctions { version });
+            return Err(ChangeError::FunctionVersionConflict { version });
         }
         self.functions = Some(Arc::new(functions));
-        Ok(Quiet)
+        Ok(Internal)
     }
 
-    fn follow_functions(&mut self, id: ShardId, version: u64) -> Result<Effect, Refusal> {
+    fn set_shard_function_version(&mut self, id: ShardId, version: u64) -> Result<Effect, ChangeError> {
         let newest = self.function_version();
         let shard = self.shard_mut(id)?;
         if version > newest {
-            return Err(Refusal::OtherFunctions { version: newest });
+            return Err(ChangeError::FunctionVersionConflict { version: newest });
         }
         if version <= shard.function_version {
-            return Ok(Nothing);
+            return Ok(NoChange);
         }
         shard.function_version = version;
-        Ok(Quiet)
+        Ok(Internal)
     }
 
-    fn set_users(&mut self, change: UserChange) -> Result<Effect, Refusal> {
+    fn set_users(&mut self, change: UserChange) -> Result<Effect, ChangeError> {
         let version = self.user_version();
-        if change.version == version && self.users().is_some_and(|users| users.reflect(&change)) {
-            return Ok(Nothing);
+        if change.version == version && self.users().is_some_and(|users| users.already_contains(&change)) {
+            return Ok(NoChange);
         }
         if change.version != version + 1 {
-            return Err(Refusal::OtherUsers { version });
+            return Err(ChangeError::UserVersionConflict { version });
         }
         let mut users = self.users().map_or_else(Users::default, |users| Users::clone(users));
-        users.change(change);
-        if users.bytes() > USERS_BYTES_MAX {
-            return Err(Refusal::TooManyUsers);
+        users.apply(change);
+        if users.size_bytes() > USERS_BYTES_MAX {
+            return Err(ChangeError::UsersTooLarge);
         }
         self.users = Some(Arc::new(users));
-        Ok(Quiet)
+        Ok(Internal)
     }
 
-    fn start_all(&mut self, orders: &[Order], at_ms: u64) -> Result<Effect, Refusal> {
-        if orders.is_empty() {
-            return Err(Refusal::NoSlots);
+    fn start_migrations(&mut self, specs: &[MigrationSpec], at_ms: u64) -> Result<Effect, ChangeError> {
+        if specs.is_empty() {
+            return Err(ChangeError::NoSlots);
         }
         let before = self.migrations.len();
-        for order in orders {
-            if let Err(refusal) = self.start(order, at_ms) {
+        for order in specs {
+            if let Err(rejection) = self.start_migration(order, at_ms) {
                 self.migrations.truncate(before);
-                return Err(refusal);
+                return Err(rejection);
             }
         }
-        Ok(if self.migrations.len() == before { Nothing } else { Quiet })
+        Ok(if self.migrations.len() == before { NoChange } else { Internal })
     }
 
-    fn start(&mut self, order: &Order, at_ms: u64) -> Result<(), Refusal> {
-        let &Order { id, slots: ref ranges, from, to } = order;
-        let slots = to_ranges(all_of(ranges)?);
+    fn start_migration(&mut self, spec: &MigrationSpec, at_ms: u64) -> Result<(), ChangeError> {
+        let &MigrationSpec { id, slots: ref ranges, from, to } = spec;
+        let slots = to_ranges(expand_ranges(ranges)?);
         let mut known = self.migrations.iter().chain(&self.finished);
         if let Some(job) = known.find(|job| job.id == id) {
             let same = (job.from, job.to, &job.slots) == (from, to, &slots);
-            return if same { Ok(()) } else { Err(Refusal::KnownJob(id)) };
+            return if same { Ok(()) } else { Err(ChangeError::JobExists(id)) };
         }
         if from == to {
-            return Err(Refusal::SameShard(to));
+            return Err(ChangeError::SameShard(to));
         }
-        let source = self.place_of(from)?;
-        let target = self.place_of(to)?;
+        let source = self.shard_position(from)?;
+        let target = self.shard_position(to)?;
         if self.shards[target].members.is_empty() {
-            return Err(Refusal::EmptyShard(to));
+            return Err(ChangeError::EmptyShard(to));
         }
-        let moving = self.moving_slots();
-        for slot in all_of(ranges)? {
+        let moving = self.migrating_slots();
+        for slot in expand_ranges(ranges)? {
             if self.slots.owner(slot) != Some(source) {
-                return Err(Refusal::ForeignSlot { slot, shard: from });
+                return Err(ChangeError::SlotNotOwned { slot, shard: from });
             }
-            self.check_at_rest(&moving, slot)?;
+            self.check_not_migrating(&moving, slot)?;
         }
-        self.migrations.push(Migration::new(order, slots, at_ms));
+        self.migrations.push(Migration::new(spec, slots, at_ms));
         Ok(())
     }
 
-    fn advance(&mut self, id: JobId, step: Step, at_ms: u64) -> Result<Effect, Refusal> {
-        let place = self.migrations.iter().position(|job| job.id == id);
-        let mut job = match place {
-            Some(place) => self.migrations[place].clone(),
+    fn advance_migration(&mut self, id: JobId, step: Step, at_ms: u64) -> Result<Effect, ChangeError> {
+        let position = self.migrations.iter().position(|job| job.id == id);
+        let mut job = match position {
+            Some(position) => self.migrations[position].clone(),
             None => self.finished_job(id)?.clone(),
         };
-        let taken = job.take(step, at_ms);
-        if !taken.map_err(|misstep| Refusal::BadStep { job: id, misstep })? {
-            return Ok(Nothing);
+        let taken = job.apply_step(step, at_ms);
+        if !taken.map_err(|misstep| ChangeError::InvalidStep { job: id, cause: misstep })? {
+            return Ok(NoChange);
         }
-        let mut effect = Quiet;
+        let mut effect = Internal;
         if job.phase == Phase::Moved {
-            let target = self.place_of(job.to)?;
-            effect = self.hand_over(&job.slots, Some(target));
+            let target = self.shard_position(job.to)?;
+            effect = self.set_slot_owner(&job.slots, Some(target));
         }
-        let place = place.expect("a finished job has no steps left");
-        self.migrations[place] = job;
+        let position = position.expect("a finished job has no steps left");
+        self.migrations[position] = job;
         Ok(effect)
     }
 
-    fn settle(&mut self, id: JobId, side: Side) -> Result<Effect, Refusal> {
-        let Some(place) = self.migrations.iter().position(|job| job.id == id) else {
-            return self.finished_job(id).map(|_| Nothing);
+    fn settle_migration(&mut self, id: JobId, side: Side) -> Result<Effect, ChangeError> {
+        let Some(position) = self.migrations.iter().position(|job| job.id == id) else {
+            return self.finished_job(id).map(|_| NoChange);
         };
-        let job = &mut self.migrations[place];
+        let job = &mut self.migrations[position];
         if !job.is_decided() {
-            return Err(Refusal::UndecidedJob(id));
+            return Err(ChangeError::UndecidedJob(id));
         }
         if !job.settle(side) {
-            return Ok(Nothing);
+            return Ok(NoChange);
         }
         self.archive_settled();
-        Ok(Quiet)
+        Ok(Internal)
     }
 
     /// Marks a removed shard's side of its migrations as settled, since it has nothing left to
     /// clean up.
-    fn settle_for(&mut self, shard: ShardId) {
+    fn settle_removed_shard(&mut self, shard: ShardId) {
         for job in &mut self.migrations {
             let side = if job.from == shard { Side::Source } else { Side::Target };
             if job.from == shard || job.to == shard {
@@ -377,66 +377,66 @@ impl Topology {
     /// Assigns slots to the shard at `position`, or unassigns them if it is `None`. Only the new
     /// owner (or, when unassigning, the previous owner) gets the new config epoch, so no two shards
     /// share one.
-    fn hand_over(&mut self, ranges: &[SlotRange], place: Option<usize>) -> Effect {
+    fn set_slot_owner(&mut self, ranges: &[SlotRange], position: Option<usize>) -> Effect {
         let epoch: Epoch = self.epoch.next();
-        let mut effect = Nothing;
+        let mut effect = NoChange;
         for slot in ranges.iter().flat_map(|range| range.slots()) {
             let before = self.slots.owner(slot);
-            if before == place {
+            if before == position {
                 continue;
             }
-            self.slots.set(slot, place);
-            if let Some(changed) = place.or(before) {
+            self.slots.set(slot, position);
+            if let Some(changed) = position.or(before) {
                 self.shards[changed].config_epoch = epoch;
             }
-            effect = Noticeable;
+            effect = ClientVisible;
         }
         effect
     }
 
-    fn place_of(&self, id: ShardId) -> Result<usize, Refusal> {
-        let place = self.shards.iter().position(|shard| shard.id == id);
-        place.ok_or(Refusal::UnknownShard(id))
+    fn shard_position(&self, id: ShardId) -> Result<usize, ChangeError> {
+        let position = self.shards.iter().position(|shard| shard.id == id);
+        position.ok_or(ChangeError::UnknownShard(id))
     }
 
-    fn shard_mut(&mut self, id: ShardId) -> Result<&mut Shard, Refusal> {
-        let place = self.place_of(id)?;
-        Ok(&mut self.shards[place])
+    fn shard_mut(&mut self, id: ShardId) -> Result<&mut Shard, ChangeError> {
+        let position = self.shard_position(id)?;
+        Ok(&mut self.shards[position])
     }
 
-    fn finished_job(&self, id: JobId) -> Result<&Migration, Refusal> {
-        self.finished.iter().find(|job| job.id == id).ok_or(Refusal::UnknownJob(id))
+    fn finished_job(&self, id: JobId) -> Result<&Migration, ChangeError> {
+        self.finished.iter().find(|job| job.id == id).ok_or(ChangeError::UnknownJob(id))
     }
 
-    fn is_in_a_job(&self, shard: ShardId) -> bool {
-        let mut binding = self.migrations.iter().filter(|job| job.binds_slots());
+    fn has_active_migration(&self, shard: ShardId) -> bool {
+        let mut binding = self.migrations.iter().filter(|job| job.locks_slots());
         binding.any(|job| job.from == shard || job.to == shard)
     }
 
     /// Maps each slot that is locked by a migration to the job's index in `migrations`.
-    fn moving_slots(&self) -> SlotMap {
+    fn migrating_slots(&self) -> SlotMap {
         let mut moving = SlotMap::empty();
-        for (place, job) in self.migrations.iter().enumerate().filter(|(_, job)| job.binds_slots())
+        for (position, job) in self.migrations.iter().enumerate().filter(|(_, job)| job.locks_slots())
         {
-            job.slots().for_each(|slot| moving.set(slot, Some(place)));
+            job.slots().for_each(|slot| moving.set(slot, Some(position)));
         }
         moving
     }
 
-    fn check_at_rest(&self, moving: &SlotMap, slot: Slot) -> Result<(), Refusal> {
+    fn check_not_migrating(&self, moving: &SlotMap, slot: Slot) -> Result<(), ChangeError> {
         match moving.owner(slot) {
-            Some(place) => Err(Refusal::MovingSlot { slot, job: self.migrations[place].id }),
+            Some(position) => Err(ChangeError::SlotMigrating { slot, job: self.migrations[position].id }),
             None => Ok(()),
         }
     }
 }
 
 /// Expands the ranges of a request. Rejects an empty request and one with more than 16384 slots.
-fn all_of(ranges: &[SlotRange]) -> Result<impl Iterator<Item = Slot>, Refusal> {
+fn expand_ranges(ranges: &[SlotRange]) -> Result<impl Iterator<Item = Slot>, ChangeError> {
     let slot_count: u64 = ranges.iter().map(|range| u64::from(range.slot_count())).sum();
     match slot_count {
-        0 => Err(Refusal::NoSlots),
-        count if count > u64::from(SLOT_COUNT) => Err(Refusal::RepeatedSlots),
+        0 => Err(ChangeError::NoSlots),
+        count if count > u64::from(SLOT_COUNT) => Err(ChangeError::DuplicateSlots),
         _ => Ok(ranges.iter().flat_map(|range| range.slots())),
     }
 }

@@ -9,8 +9,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::functions::Functions;
 use crate::id::{Epoch, JobId, NodeId, ShardId, Term};
-use crate::migration::{Misstep, Order, Side, Step};
-use crate::node::{Address, BadAddress, Node};
+use crate::migration::{InvalidTransition, MigrationSpec, Side, Step};
+use crate::node::{Address, AddressError, Node};
 use crate::plan::Plan;
 use crate::slot::{Slot, SlotRange};
 use crate::users::{USERS_BYTES_MAX, UserChange};
@@ -78,7 +78,7 @@ pub enum Change {
     SetUsers(UserChange),
     /// Starts migrations atomically: either all of them start or none does.
     StartMigrations {
-        orders: Vec<Order>,
+        orders: Vec<MigrationSpec>,
         /// Unix time in milliseconds.
         at_ms: u64,
     },
@@ -106,7 +106,7 @@ impl Change {
 
 /// The result of applying a [`Change`]. It is the same on every node.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Outcome {
+pub enum ChangeOutcome {
     /// The change took effect.
     Applied {
         /// The cluster's epoch after the change. Only client-visible changes advance it.
@@ -115,69 +115,69 @@ pub enum Outcome {
     /// The change was already in effect or is stale.
     Unchanged,
     /// The change is invalid in the current state. Nothing was modified.
-    Refused(Refusal),
+    Rejected(ChangeError),
 }
 
 /// The reason why a [`Change`] was rejected.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[expect(missing_docs, reason = "the Display implementation describes each variant")]
-pub enum Refusal {
+pub enum ChangeError {
     AlreadyFormed,
     NotFormed,
-    BadPlan(String),
-    BadAddress(BadAddress),
+    InvalidPlan(String),
+    InvalidAddress(AddressError),
     UnknownNode(NodeId),
     UnknownShard(ShardId),
-    KnownNode(NodeId),
+    NodeExists(NodeId),
     RemovedNode(NodeId),
-    SameRaftId(NodeId, NodeId),
-    KnownShard(ShardId),
+    RaftIdCollision(NodeId, NodeId),
+    ShardExists(ShardId),
     TooManyShards,
-    FullShard(ShardId),
-    UnbegunShard(ShardId),
+    ShardFull(ShardId),
+    ShardNotBootstrapped(ShardId),
     NotAMember { node: NodeId, shard: ShardId },
-    SecondLeader { shard: ShardId, term: Term, leader: NodeId },
+    ConflictingLeader { shard: ShardId, term: Term, leader: NodeId },
     LastMember { node: NodeId, shard: ShardId },
     LastNode(NodeId),
     NoSlots,
-    RepeatedSlots,
-    OwnedSlot { slot: Slot, shard: ShardId },
-    ForeignSlot { slot: Slot, shard: ShardId },
-    MovingSlot { slot: Slot, job: JobId },
-    BadVoters(String),
+    DuplicateSlots,
+    SlotAlreadyOwned { slot: Slot, shard: ShardId },
+    SlotNotOwned { slot: Slot, shard: ShardId },
+    SlotMigrating { slot: Slot, job: JobId },
+    InvalidVoters(String),
     SameShard(ShardId),
     EmptyShard(ShardId),
-    KnownJob(JobId),
+    JobExists(JobId),
     UnknownJob(JobId),
-    BadStep { job: JobId, misstep: Misstep },
+    InvalidStep { job: JobId, cause: InvalidTransition },
     UndecidedJob(JobId),
-    OtherFunctions { version: u64 },
-    OtherUsers { version: u64 },
-    TooManyUsers,
+    FunctionVersionConflict { version: u64 },
+    UserVersionConflict { version: u64 },
+    UsersTooLarge,
 }
 
-impl fmt::Display for Refusal {
+impl fmt::Display for ChangeError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::AlreadyFormed => f.write_str("the cluster is already formed"),
             Self::NotFormed => f.write_str("the cluster is not formed yet"),
-            Self::BadPlan(problem) | Self::BadVoters(problem) => f.write_str(problem),
-            Self::BadAddress(problem) => problem.fmt(f),
+            Self::InvalidPlan(error) | Self::InvalidVoters(error) => f.write_str(error),
+            Self::InvalidAddress(error) => error.fmt(f),
             Self::UnknownNode(node) => write!(f, "unknown node {node}"),
             Self::UnknownShard(shard) => write!(f, "unknown shard {shard}"),
-            Self::KnownNode(node) => write!(f, "node {node} is already in the cluster"),
+            Self::NodeExists(node) => write!(f, "node {node} is already in the cluster"),
             Self::RemovedNode(node) => write!(
                 f,
                 "node {node} was permanently removed from the cluster; reset it to give it a \
                  new ID"
             ),
-            Self::SameRaftId(one, other) => {
+            Self::RaftIdCollision(one, other) => {
                 write!(f, "the IDs of nodes {one} and {other} start with the same 16 digits")
             }
-            Self::KnownShard(shard) => write!(f, "shard {shard} is already in the cluster"),
+            Self::ShardExists(shard) => write!(f, "shard {shard} is already in the cluster"),
             Self::TooManyShards => f.write_str("the cluster already has as many shards as slots"),
-            Self::FullShard(shard) => write!(f, "shard {shard} already has the maximum number of members"),
-            Self::UnbegunShard(shard) => write!(
+            Self::ShardFull(shard) => write!(f, "shard {shard} already has the maximum number of members"),
+            Self::ShardNotBootstrapped(shard) => write!(
                 f,
                 "shard {shard} has not elected its first leader yet; start its first node or \
                  forget that node"
@@ -185,7 +185,7 @@ impl fmt::Display for Refusal {
             Self::NotAMember { node, shard } => {
                 write!(f, "node {node} is not a member of shard {shard}")
             }
-            Self::SecondLeader { shard, term, leader } => {
+            Self::ConflictingLeader { shard, term, leader } => {
                 write!(f, "node {leader} is already the leader of shard {shard} in term {term}")
             }
             Self::LastMember { node, shard } => {
@@ -197,27 +197,27 @@ impl fmt::Display for Refusal {
             }
             Self::LastNode(node) => write!(f, "node {node} is the only node in the cluster"),
             Self::NoSlots => f.write_str("no slots specified"),
-            Self::RepeatedSlots => f.write_str("a slot is specified more than once"),
-            Self::OwnedSlot { slot, shard } => write!(f, "slot {slot} is owned by shard {shard}"),
-            Self::ForeignSlot { slot, shard } => {
+            Self::DuplicateSlots => f.write_str("a slot is specified more than once"),
+            Self::SlotAlreadyOwned { slot, shard } => write!(f, "slot {slot} is owned by shard {shard}"),
+            Self::SlotNotOwned { slot, shard } => {
                 write!(f, "slot {slot} is not owned by shard {shard}")
             }
-            Self::MovingSlot { slot, job } => write!(f, "slot {slot} is part of migration {job}"),
+            Self::SlotMigrating { slot, job } => write!(f, "slot {slot} is part of migration {job}"),
             Self::SameShard(shard) => write!(f, "shard {shard} is both source and target"),
             Self::EmptyShard(shard) => write!(f, "shard {shard} has no members"),
-            Self::KnownJob(job) => write!(f, "a different migration with ID {job} already exists"),
+            Self::JobExists(job) => write!(f, "a different migration with ID {job} already exists"),
             Self::UnknownJob(job) => write!(f, "unknown migration {job}"),
-            Self::BadStep { job, misstep: Misstep::Decided(phase) } => {
+            Self::InvalidStep { job, cause: InvalidTransition::Decided(phase) } => {
                 write!(f, "migration {job} is already {phase}")
             }
-            Self::BadStep { job, misstep: Misstep::Attempt(attempt) } => {
+            Self::InvalidStep { job, cause: InvalidTransition::WrongAttempt(attempt) } => {
                 write!(f, "migration {job} is in attempt {attempt}")
             }
-            Self::OtherFunctions { version } => {
+            Self::FunctionVersionConflict { version } => {
                 write!(f, "function version conflict: the current version is {version}")
             }
-            Self::OtherUsers { version } => write!(f, "ACL version conflict: the current version is {version}"),
-            Self::TooManyUsers => {
+            Self::UserVersionConflict { version } => write!(f, "ACL version conflict: the current version is {version}"),
+            Self::UsersTooLarge => {
                 write!(f, "the names and rules of all users exceed the limit of {USERS_BYTES_MAX} bytes")
             }
             Self::UndecidedJob(job) => write!(f, "migration {job} has no outcome yet"),
@@ -225,4 +225,4 @@ impl fmt::Display for Refusal {
     }
 }
 
-impl core::error::Error for Refusal {}
+impl core::error::Error for ChangeError {}

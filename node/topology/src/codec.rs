@@ -42,9 +42,9 @@ use crate::users::Users;
 
 /// The newest format that this release can read.
 pub const FORMAT_VERSION: u8 = 4;
-const MIGRATIONS: u8 = 2;
-const USERS: u8 = 3;
-const DEPARTURES: u8 = 4;
+const FORMAT_WITH_MIGRATIONS: u8 = 2;
+const FORMAT_WITH_USERS: u8 = 3;
+const FORMAT_WITH_DEPARTURES: u8 = 4;
 
 /// The maximum size of an encoded change that the decoder accepts.
 pub const CHANGE_BYTES_MAX: usize = 4 << 20;
@@ -79,8 +79,8 @@ impl fmt::Display for DecodeError {
                  {FORMAT_VERSION}"
             ),
             Self::TooLong { bytes } => write!(f, "decode topology: input is too large ({bytes} bytes)"),
-            Self::Json(problem) => write!(f, "decode topology: {problem}"),
-            Self::Inconsistent(problem) => write!(f, "decode topology: {problem}"),
+            Self::Json(error) => write!(f, "decode topology: {error}"),
+            Self::Inconsistent(error) => write!(f, "decode topology: {error}"),
         }
     }
 }
@@ -110,16 +110,16 @@ fn decode<T: DeserializeOwned>(bytes: &[u8], bytes_max: usize) -> Result<T, Deco
 impl Change {
     /// Encodes the change as a log entry payload.
     pub fn encode(&self) -> Vec<u8> {
-        encode(self.format(), self)
+        encode(self.min_format(), self)
     }
 
-    fn format(&self) -> u8 {
+    fn min_format(&self) -> u8 {
         match self {
             Self::StartMigrations { .. }
             | Self::AdvanceMigration { .. }
-            | Self::SettleMigration { .. } => MIGRATIONS,
-            Self::SetUsers(_) => USERS,
-            Self::SetSuccessor { .. } => DEPARTURES,
+            | Self::SettleMigration { .. } => FORMAT_WITH_MIGRATIONS,
+            Self::SetUsers(_) => FORMAT_WITH_USERS,
+            Self::SetSuccessor { .. } => FORMAT_WITH_DEPARTURES,
             _ => 1,
         }
     }
@@ -136,7 +136,7 @@ impl Change {
 /// The serialized form of a [`Topology`], with the slot map stored as ranges.
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Record {
+struct TopologySnapshot {
     cluster: Option<ClusterId>,
     epoch: Epoch,
     nodes: Vec<Node>,
@@ -160,7 +160,7 @@ impl Topology {
     /// Serializes the whole topology. Equal topologies produce identical bytes.
     pub fn snapshot(&self) -> Vec<u8> {
         let has_migrations = !(self.migrations.is_empty() && self.finished.is_empty());
-        let record = Record {
+        let record = TopologySnapshot {
             cluster: self.cluster,
             epoch: self.epoch,
             nodes: self.nodes.values().cloned().collect(),
@@ -175,9 +175,9 @@ impl Topology {
             users: self.users().map(|users| Users::clone(users)),
         };
         let format = match (&record.users, has_migrations) {
-            _ if !record.departures.is_empty() => DEPARTURES,
-            (Some(_), _) => USERS,
-            (None, true) => MIGRATIONS,
+            _ if !record.departures.is_empty() => FORMAT_WITH_DEPARTURES,
+            (Some(_), _) => FORMAT_WITH_USERS,
+            (None, true) => FORMAT_WITH_MIGRATIONS,
             (None, false) => 1,
         };
         encode(format, &record)
@@ -188,7 +188,7 @@ impl Topology {
     /// # Errors
     /// Returns an error if the input cannot be decoded or the topology violates an invariant.
     pub fn restore(bytes: &[u8]) -> Result<Self, DecodeError> {
-        let record: Record = decode(bytes, SNAPSHOT_BYTES_MAX)?;
+        let record: TopologySnapshot = decode(bytes, SNAPSHOT_BYTES_MAX)?;
         if record.shards.len() > usize::from(SLOT_COUNT) {
             return Err(DecodeError::Inconsistent("there are more shards than slots"));
         }
@@ -206,13 +206,13 @@ impl Topology {
             functions: record.functions.map(Arc::new),
             users: record.users.map(Arc::new),
         };
-        topology.check()?;
+        topology.check_invariants()?;
         Ok(topology)
     }
 
-    fn check(&self) -> Result<(), DecodeError> {
-        let require = |holds: bool, problem: &'static str| {
-            if holds { Ok(()) } else { Err(DecodeError::Inconsistent(problem)) }
+    fn check_invariants(&self) -> Result<(), DecodeError> {
+        let require = |holds: bool, error: &'static str| {
+            if holds { Ok(()) } else { Err(DecodeError::Inconsistent(error)) }
         };
         let mut homes = BTreeMap::new();
         let mut shards = BTreeSet::new();
@@ -236,7 +236,7 @@ impl Topology {
         let is_known = |voter| self.nodes.contains_key(voter);
         require(self.voters.iter().all(is_known), "a voter is unknown")?;
         require(self.finished.len() <= FINISHED_JOBS_MAX, "too many finished migrations")?;
-        self.check_jobs().map_or(Ok(()), |problem| require(false, problem))
+        self.check_jobs().map_or(Ok(()), |error| require(false, error))
     }
 
     fn check_jobs(&self) -> Option<&'static str> {
@@ -245,7 +245,7 @@ impl Topology {
             if self.shard(job.from).is_none() || self.shard(job.to).is_none() {
                 return Some("a migration has an unknown shard");
             }
-            for slot in job.slots().filter(|_| job.binds_slots()) {
+            for slot in job.slots().filter(|_| job.locks_slots()) {
                 if moving.owner(slot).is_some() {
                     return Some("a slot is part of two migrations");
                 }
@@ -260,15 +260,15 @@ impl Topology {
 
 fn slot_map(ranges: &[(SlotRange, usize)], shard_count: usize) -> Result<SlotMap, DecodeError> {
     let mut map = SlotMap::empty();
-    for (range, place) in ranges {
-        if *place >= shard_count {
+    for (range, index) in ranges {
+        if *index >= shard_count {
             return Err(DecodeError::Inconsistent("a slot has an unknown owner"));
         }
         for slot in range.slots() {
             if map.owner(slot).is_some() {
                 return Err(DecodeError::Inconsistent("a slot has two owners"));
             }
-            map.set(slot, Some(*place));
+            map.set(slot, Some(*index));
         }
     }
     Ok(map)

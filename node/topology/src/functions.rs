@@ -11,7 +11,7 @@ use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
 
 use crate::id::ShardId;
-use crate::text::Text;
+use crate::text::ByteString;
 
 /// One version of the cluster's function libraries.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -22,5 +22,5 @@ pub struct Functions {
     /// The shard that received the command which created this version.
     pub origin: ShardId,
     /// The source code of every library.
-    pub libraries: Vec<Text>,
+    pub libraries: Vec<ByteString>,
 }

@@ -13,25 +13,25 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 /// The error returned when a string is not 40 hex digits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct BadId;
+pub struct ParseIdError;
 
-impl fmt::Display for BadId {
+impl fmt::Display for ParseIdError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("an ID must be 40 hexadecimal digits")
     }
 }
 
-impl core::error::Error for BadId {}
+impl core::error::Error for ParseIdError {}
 
-fn parse_hex(text: &str) -> Result<[u8; 20], BadId> {
+fn parse_hex(text: &str) -> Result<[u8; 20], ParseIdError> {
     let digits = text.as_bytes();
     if digits.len() != 40 {
-        return Err(BadId);
+        return Err(ParseIdError);
     }
     let mut bytes = [0; 20];
     for (byte, pair) in bytes.iter_mut().zip(digits.chunks_exact(2)) {
-        let high = char::from(pair[0]).to_digit(16).ok_or(BadId)?;
-        let low = char::from(pair[1]).to_digit(16).ok_or(BadId)?;
+        let high = char::from(pair[0]).to_digit(16).ok_or(ParseIdError)?;
+        let low = char::from(pair[1]).to_digit(16).ok_or(ParseIdError)?;
         *byte = (high << 4 | low) as u8;
     }
     Ok(bytes)
@@ -160,7 +160,7 @@ mod tests {
     const HEX: &str = "77fa4b83c0ece5b2d262f7dff96db5b5a7d82535";
 
     #[test]
-    fn ids_round_trip_through_their_digits() {
+    fn id_round_trips_through_hex() {
         let id: NodeId = HEX.parse().expect("40 digits");
         assert_eq!(id.to_string(), HEX);
         assert_eq!(HEX.to_uppercase().parse(), Ok(id));
@@ -169,11 +169,11 @@ mod tests {
     }
 
     #[test]
-    fn anything_but_forty_digits_is_refused() {
+    fn parse_rejects_anything_but_40_hex_digits() {
         let sign = "+7fa4b83c0ece5b2d262f7dff96db5b5a7d82535";
         let wide = "é7fa4b83c0ece5b2d262f7dff96db5b5a7d8253";
         for text in ["", "77fa", &HEX[1..], &[HEX, "0"].concat(), sign, wide] {
-            assert_eq!(text.parse::<ShardId>(), Err(BadId), "{text}");
+            assert_eq!(text.parse::<ShardId>(), Err(ParseIdError), "{text}");
         }
     }
 }

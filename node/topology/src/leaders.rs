@@ -13,7 +13,7 @@ use crate::topology::{Shard, Topology};
 /// The most recent leader hint for each shard.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct LeaderHints {
-    heard: BTreeMap<ShardId, Hint>,
+    by_shard: BTreeMap<ShardId, Hint>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -24,34 +24,34 @@ struct Hint {
 
 impl LeaderHints {
     /// Records a shard's leader. Returns `false` if a hint with a higher term exists.
-    pub fn note(&mut self, shard: ShardId, leader: NodeId, term: Term) -> bool {
-        self.hear(shard, Hint { term, leader: Some(leader) })
+    pub fn record_leader(&mut self, shard: ShardId, leader: NodeId, term: Term) -> bool {
+        self.update(shard, Hint { term, leader: Some(leader) })
     }
 
     /// Records that a shard has no known leader in `term`, as its members can learn from their Raft
     /// group. Returns `false` if a hint with a higher term exists.
-    pub fn lost(&mut self, shard: ShardId, term: Term) -> bool {
-        self.hear(shard, Hint { term, leader: None })
+    pub fn record_no_leader(&mut self, shard: ShardId, term: Term) -> bool {
+        self.update(shard, Hint { term, leader: None })
     }
 
-    fn hear(&mut self, shard: ShardId, hint: Hint) -> bool {
-        let is_news = self.heard.get(&shard).is_none_or(|known| known.term <= hint.term);
-        if is_news {
-            self.heard.insert(shard, hint);
+    fn update(&mut self, shard: ShardId, hint: Hint) -> bool {
+        let is_current = self.by_shard.get(&shard).is_none_or(|known| known.term <= hint.term);
+        if is_current {
+            self.by_shard.insert(shard, hint);
         }
-        is_news
+        is_current
     }
 
     /// Returns the shard's leader according to the hint or the topology, whichever has the higher
     /// term. The hint wins a tie, because it can also report that the leader was lost.
     pub fn leader_of(&self, shard: &Shard) -> Option<NodeId> {
-        let hint = self.heard.get(&shard.id).filter(|hint| hint.term >= shard.term);
+        let hint = self.by_shard.get(&shard.id).filter(|hint| hint.term >= shard.term);
         let leader = hint.map_or(shard.leader, |hint| hint.leader);
         leader.filter(|leader| shard.members.contains(leader))
     }
 
     /// Drops the hints for shards that are no longer in the topology.
     pub fn retain_known(&mut self, topology: &Topology) {
-        self.heard.retain(|shard, _| topology.shard(*shard).is_some());
+        self.by_shard.retain(|shard, _| topology.shard(*shard).is_some());
     }
 }

@@ -57,7 +57,7 @@ pub const REASON_BYTES_MAX: usize = 200;
 /// The parameters of a migration to start.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Order {
+pub struct MigrationSpec {
     /// Chosen by the proposer, which makes retries idempotent.
     pub id: JobId,
     pub slots: Vec<SlotRange>,
@@ -156,7 +156,7 @@ pub enum Side {
 
 /// The state of a job's slots according to a shard's own log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum Mark {
+pub enum LocalSlotState {
     /// The shard has not seen the job, or has finished with it.
     None,
     /// The source has sealed the slots for this attempt.
@@ -167,48 +167,48 @@ pub enum Mark {
 
 /// The source leader's next action for a job.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum SourceDuty {
+pub enum SourceAction {
     /// Wait: the shard's log has a later attempt, so the local topology is stale.
     Wait,
     /// Start the next attempt.
     Begin,
     /// Continue the attempt that this leader started.
-    Carry,
+    Continue,
     /// Resume serving slots that were sealed for an attempt that has ended.
     Unseal,
     /// Delete the slots' keys, which the target now owns.
     Drop,
     /// Report that cleanup is complete.
     Settle,
-    Rest,
+    Done,
 }
 
 /// The target leader's next action for a job.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum TargetDuty {
+pub enum TargetAction {
     /// Wait: no attempt has started, or the shard's log has a later one and the local topology is
     /// stale.
     Wait,
     /// Reset the staging area for a new attempt.
     Stage,
     /// Keep storing incoming chunks.
-    Keep,
+    Receive,
     /// Start serving the slots.
     Serve,
     /// Delete the staging area.
     Discard,
     /// Report that cleanup is complete.
     Settle,
-    Rest,
+    Done,
 }
 
 /// The reason why a [`Step`] is not valid in a job's current state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Misstep {
+pub enum InvalidTransition {
     /// The job already has a different outcome.
     Decided(Phase),
     /// The step belongs to the wrong attempt. Holds the current attempt number.
-    Attempt(u32),
+    WrongAttempt(u32),
 }
 
 /// Formats the phase in lowercase, as `cluster-cli jobs` prints it.
@@ -224,12 +224,12 @@ impl fmt::Display for Phase {
 
 impl Migration {
     /// Creates a job. `slots` must be the slots of `spec` as sorted and merged ranges.
-    pub fn new(order: &Order, slots: Vec<SlotRange>, started_ms: u64) -> Self {
+    pub fn new(spec: &MigrationSpec, slots: Vec<SlotRange>, started_ms: u64) -> Self {
         Self {
-            id: order.id,
+            id: spec.id,
             slots,
-            from: order.from,
-            to: order.to,
+            from: spec.from,
+            to: spec.to,
             phase: Phase::Started,
             is_paused: false,
             attempt: 0,
@@ -266,7 +266,7 @@ impl Migration {
     /// Whether the job prevents its slots from being part of another job. A cancelled job releases
     /// them as soon as the source serves them again; keys left at the target are deleted when the
     /// slots are next migrated there.
-    pub fn binds_slots(&self) -> bool {
+    pub fn locks_slots(&self) -> bool {
         let is_free = self.phase == Phase::Cancelled && self.source_settled;
         !(is_free || self.is_settled())
     }
@@ -276,26 +276,26 @@ impl Migration {
     /// # Errors
     /// Returns an error, and leaves the job unchanged, if the step is not valid in the current
     /// state.
-    pub fn take(&mut self, step: Step, at_ms: u64) -> Result<bool, Misstep> {
+    pub fn apply_step(&mut self, step: Step, at_ms: u64) -> Result<bool, InvalidTransition> {
         match (self.phase, step) {
             (Phase::Started, Step::Begin { attempt, carrier, reason }) => {
                 if (attempt, carrier) == (self.attempt, self.carrier) {
                     return Ok(false);
                 }
                 if self.attempt.checked_add(1) != Some(attempt) {
-                    return Err(Misstep::Attempt(self.attempt));
+                    return Err(InvalidTransition::WrongAttempt(self.attempt));
                 }
-                (self.attempt, self.carrier, self.reason) = (attempt, carrier, shortened(reason));
+                (self.attempt, self.carrier, self.reason) = (attempt, carrier, truncate_reason(reason));
             }
             (Phase::Started, Step::Move { attempt, keys, bytes }) => {
                 if attempt != self.attempt || attempt == 0 {
-                    return Err(Misstep::Attempt(self.attempt));
+                    return Err(InvalidTransition::WrongAttempt(self.attempt));
                 }
                 (self.keys, self.bytes) = (keys, bytes);
                 self.decide(Phase::Moved, at_ms);
             }
             (Phase::Started, Step::Cancel { reason }) => {
-                self.reason = shortened(reason);
+                self.reason = truncate_reason(reason);
                 self.decide(Phase::Cancelled, at_ms);
             }
             (Phase::Started, pause @ (Step::Pause | Step::Resume)) => {
@@ -306,7 +306,7 @@ impl Migration {
                 return Ok(false);
             }
             (Phase::Cancelled, Step::Cancel { .. }) => return Ok(false),
-            (decided, _) => return Err(Misstep::Decided(decided)),
+            (decided, _) => return Err(InvalidTransition::Decided(decided)),
         }
         Ok(true)
     }
@@ -332,35 +332,35 @@ impl Migration {
 
     /// Returns the source leader's next action, given the state in its shard's log. `owns_attempt`
     /// means that this leader started the recorded attempt and knows what it has sent.
-    pub fn source_duty(&self, mark: Mark, carries: bool) -> SourceDuty {
-        match (self.phase, mark) {
-            (Phase::Started, Mark::Sealed(attempt)) if attempt < self.attempt => SourceDuty::Unseal,
-            (Phase::Started, Mark::Sealed(attempt)) if attempt > self.attempt => SourceDuty::Wait,
-            (Phase::Started, _) if carries => SourceDuty::Carry,
-            (Phase::Started, _) => SourceDuty::Begin,
-            (Phase::Moved, Mark::Sealed(_)) => SourceDuty::Drop,
-            (Phase::Cancelled, Mark::Sealed(_)) => SourceDuty::Unseal,
-            _ if self.source_settled => SourceDuty::Rest,
-            _ => SourceDuty::Settle,
+    pub fn source_action(&self, local: LocalSlotState, owns_attempt: bool) -> SourceAction {
+        match (self.phase, local) {
+            (Phase::Started, LocalSlotState::Sealed(attempt)) if attempt < self.attempt => SourceAction::Unseal,
+            (Phase::Started, LocalSlotState::Sealed(attempt)) if attempt > self.attempt => SourceAction::Wait,
+            (Phase::Started, _) if owns_attempt => SourceAction::Continue,
+            (Phase::Started, _) => SourceAction::Begin,
+            (Phase::Moved, LocalSlotState::Sealed(_)) => SourceAction::Drop,
+            (Phase::Cancelled, LocalSlotState::Sealed(_)) => SourceAction::Unseal,
+            _ if self.source_settled => SourceAction::Done,
+            _ => SourceAction::Settle,
         }
     }
 
     /// Returns the target leader's next action, given the state in its shard's log.
-    pub fn target_duty(&self, mark: Mark) -> TargetDuty {
-        match (self.phase, mark) {
-            (Phase::Started, Mark::Staged(attempt)) if attempt == self.attempt => TargetDuty::Keep,
-            (Phase::Started, Mark::Staged(attempt)) if attempt > self.attempt => TargetDuty::Wait,
-            (Phase::Started, _) if self.attempt == 0 => TargetDuty::Wait,
-            (Phase::Started, _) => TargetDuty::Stage,
-            (Phase::Moved, Mark::Staged(_)) => TargetDuty::Serve,
-            (Phase::Cancelled, Mark::Staged(_)) => TargetDuty::Discard,
-            _ if self.target_settled => TargetDuty::Rest,
-            _ => TargetDuty::Settle,
+    pub fn target_action(&self, local: LocalSlotState) -> TargetAction {
+        match (self.phase, local) {
+            (Phase::Started, LocalSlotState::Staged(attempt)) if attempt == self.attempt => TargetAction::Receive,
+            (Phase::Started, LocalSlotState::Staged(attempt)) if attempt > self.attempt => TargetAction::Wait,
+            (Phase::Started, _) if self.attempt == 0 => TargetAction::Wait,
+            (Phase::Started, _) => TargetAction::Stage,
+            (Phase::Moved, LocalSlotState::Staged(_)) => TargetAction::Serve,
+            (Phase::Cancelled, LocalSlotState::Staged(_)) => TargetAction::Discard,
+            _ if self.target_settled => TargetAction::Done,
+            _ => TargetAction::Settle,
         }
     }
 }
 
-fn shortened(mut reason: String) -> String {
+fn truncate_reason(mut reason: String) -> String {
     let mut end = reason.len().min(REASON_BYTES_MAX);
     while !reason.is_char_boundary(end) {
         end -= 1;
@@ -375,10 +375,10 @@ mod tests {
 
     use super::*;
 
-    fn fresh() -> Migration {
+    fn new_job() -> Migration {
         let (from, to) = (ShardId::new([1; 20]), ShardId::new([2; 20]));
-        let order = Order { id: JobId::new([3; 20]), slots: Vec::new(), from, to };
-        Migration::new(&order, Vec::new(), 5)
+        let spec = MigrationSpec { id: JobId::new([3; 20]), slots: Vec::new(), from, to };
+        Migration::new(&spec, Vec::new(), 5)
     }
 
     fn begin(attempt: u32, carrier: u64) -> Step {
@@ -394,27 +394,27 @@ mod tests {
     }
 
     #[test]
-    fn only_the_attempt_of_the_record_decides() {
-        let mut job = fresh();
+    fn only_current_attempt_can_decide() {
+        let mut job = new_job();
         let table = [
-            (moved(0), Err(Misstep::Attempt(0))),
-            (begin(2, 7), Err(Misstep::Attempt(0))),
+            (moved(0), Err(InvalidTransition::WrongAttempt(0))),
+            (begin(2, 7), Err(InvalidTransition::WrongAttempt(0))),
             (begin(1, 7), Ok(true)),
             (begin(1, 7), Ok(false)),
-            (begin(1, 8), Err(Misstep::Attempt(1))),
+            (begin(1, 8), Err(InvalidTransition::WrongAttempt(1))),
             (begin(2, 8), Ok(true)),
-            (moved(1), Err(Misstep::Attempt(2))),
+            (moved(1), Err(InvalidTransition::WrongAttempt(2))),
             (Step::Pause, Ok(true)),
             (Step::Pause, Ok(false)),
             (moved(2), Ok(true)),
             (moved(2), Ok(false)),
-            (begin(3, 9), Err(Misstep::Decided(Phase::Moved))),
-            (cancel(), Err(Misstep::Decided(Phase::Moved))),
-            (Step::Resume, Err(Misstep::Decided(Phase::Moved))),
+            (begin(3, 9), Err(InvalidTransition::Decided(Phase::Moved))),
+            (cancel(), Err(InvalidTransition::Decided(Phase::Moved))),
+            (Step::Resume, Err(InvalidTransition::Decided(Phase::Moved))),
         ];
         for (step, expected) in table {
             let before = job.clone();
-            let result = job.take(step.clone(), 9);
+            let result = job.apply_step(step.clone(), 9);
             assert_eq!(result, expected, "{step:?} after {before:?}");
             assert_eq!(job != before, result == Ok(true), "{step:?}");
         }
@@ -422,28 +422,28 @@ mod tests {
     }
 
     #[test]
-    fn a_cancelled_job_frees_its_slots_when_the_source_serves_them() {
-        let mut job = fresh();
-        assert!(!job.settle(Side::Source) && job.binds_slots());
-        assert_eq!(job.take(cancel(), 9), Ok(true));
-        assert_eq!(job.take(cancel(), 10), Ok(false));
-        assert!(job.binds_slots() && job.settle(Side::Source) && !job.binds_slots());
+    fn cancelled_job_releases_slots_once_source_settles() {
+        let mut job = new_job();
+        assert!(!job.settle(Side::Source) && job.locks_slots());
+        assert_eq!(job.apply_step(cancel(), 9), Ok(true));
+        assert_eq!(job.apply_step(cancel(), 10), Ok(false));
+        assert!(job.locks_slots() && job.settle(Side::Source) && !job.locks_slots());
         assert!(!job.is_settled() && job.settle(Side::Target) && job.is_settled());
     }
 
     #[test]
-    fn a_reason_is_cut_between_letters() {
+    fn reason_is_truncated_at_char_boundary() {
         let long = "é".repeat(REASON_BYTES_MAX);
-        assert_eq!(shortened(long).len(), REASON_BYTES_MAX);
+        assert_eq!(truncate_reason(long).len(), REASON_BYTES_MAX);
         let odd = alloc::format!("x{}", "é".repeat(REASON_BYTES_MAX));
-        assert_eq!(shortened(odd).len(), REASON_BYTES_MAX - 1);
+        assert_eq!(truncate_reason(odd).len(), REASON_BYTES_MAX - 1);
     }
 
     proptest! {
         /// No sequence of steps changes the outcome of a decided job.
         #[test]
-        fn an_outcome_is_final(steps in prop::collection::vec((0_u8..5, 0_u32..4), 0..40)) {
-            let mut job = fresh();
+        fn outcome_is_final(steps in prop::collection::vec((0_u8..5, 0_u32..4), 0..40)) {
+            let mut job = new_job();
             let mut outcome = None;
             for (kind, attempt) in steps {
                 let step = match kind {
@@ -453,7 +453,7 @@ mod tests {
                     3 => Step::Pause,
                     _ => Step::Resume,
                 };
-                let changed = job.take(step, 1) == Ok(true);
+                let changed = job.apply_step(step, 1) == Ok(true);
                 if let Some(outcome) = outcome {
                     prop_assert!(!changed && job.phase == outcome);
                 }

@@ -72,24 +72,24 @@ pub enum EndpointType {
 
 /// The error returned when a string is not `ip`, `hostname` or `unknown-endpoint`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct BadEndpointType;
+pub struct ParseEndpointTypeError;
 
-impl fmt::Display for BadEndpointType {
+impl fmt::Display for ParseEndpointTypeError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("argument(s) must be one of the following: ip, hostname, unknown-endpoint")
     }
 }
 
-impl core::error::Error for BadEndpointType {}
+impl core::error::Error for ParseEndpointTypeError {}
 
 impl FromStr for EndpointType {
-    type Err = BadEndpointType;
+    type Err = ParseEndpointTypeError;
 
-    fn from_str(text: &str) -> Result<Self, BadEndpointType> {
+    fn from_str(text: &str) -> Result<Self, ParseEndpointTypeError> {
         [Self::Ip, Self::Hostname, Self::UnknownEndpoint]
             .into_iter()
             .find(|kind| kind.as_str().eq_ignore_ascii_case(text))
-            .ok_or(BadEndpointType)
+            .ok_or(ParseEndpointTypeError)
     }
 }
 
@@ -116,7 +116,7 @@ impl Node {
         }
     }
 
-    pub(crate) fn relocate(&mut self, address: Address) {
+    pub(crate) fn set_address(&mut self, address: Address) {
         let Address { host, hostname, port, bus_port, tls_port, zone } = address;
         (self.host, self.hostname, self.zone) = (host, hostname, zone);
         (self.port, self.bus_port, self.tls_port) = (port, bus_port, tls_port);
@@ -147,7 +147,7 @@ impl Node {
 
 /// The reason why an [`Address`] is invalid.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum BadAddress {
+pub enum AddressError {
     EmptyHost,
     /// The host is too long or contains characters that would corrupt `CLUSTER NODES` output.
     BadHost,
@@ -161,7 +161,7 @@ pub enum BadAddress {
     BadBusPort,
 }
 
-impl fmt::Display for BadAddress {
+impl fmt::Display for AddressError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::EmptyHost => "the host is empty",
@@ -178,41 +178,41 @@ impl fmt::Display for BadAddress {
     }
 }
 
-impl core::error::Error for BadAddress {}
+impl core::error::Error for AddressError {}
 
 impl Address {
     /// Validates the host, hostname, zone and ports.
     ///
     /// # Errors
     /// Returns the first violation found.
-    pub fn check(&self) -> Result<(), BadAddress> {
+    pub fn check(&self) -> Result<(), AddressError> {
         if self.host.is_empty() {
-            return Err(BadAddress::EmptyHost);
+            return Err(AddressError::EmptyHost);
         }
-        self.check_unless_unknown()
+        self.check_allowing_empty_host()
     }
 
     /// Like [`check`](Self::check), but allows an empty host for a node that does not know its
     /// address yet.
-    pub(crate) fn check_unless_unknown(&self) -> Result<(), BadAddress> {
+    pub(crate) fn check_allowing_empty_host(&self) -> Result<(), AddressError> {
         let visible = |byte: u8| byte.is_ascii_graphic() && byte != b',' && byte != b'@';
         if self.host.len() > 255 || !self.host.bytes().all(visible) {
-            return Err(BadAddress::BadHost);
+            return Err(AddressError::BadHost);
         }
         let hostname = self.hostname.as_deref().unwrap_or_default();
         let named = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'-' || byte == b'.';
         if hostname.len() > 255 || !hostname.bytes().all(named) {
-            return Err(BadAddress::BadHostname);
+            return Err(AddressError::BadHostname);
         }
         let zone = self.zone.as_deref().unwrap_or("?");
         if zone.is_empty() || zone.len() > 64 || !zone.bytes().all(visible) {
-            return Err(BadAddress::BadZone);
+            return Err(AddressError::BadZone);
         }
         if self.port == self.tls_port {
-            return Err(BadAddress::BadPort);
+            return Err(AddressError::BadPort);
         }
         if self.bus_port == 0 || self.bus_port == self.port || self.bus_port == self.tls_port {
-            return Err(BadAddress::BadBusPort);
+            return Err(AddressError::BadBusPort);
         }
         Ok(())
     }
@@ -227,7 +227,7 @@ mod tests {
     }
 
     #[test]
-    fn every_bad_address_is_refused_for_its_reason() {
+    fn check_reports_each_invalid_field() {
         let with = |change: fn(&mut Address)| {
             let mut address = address();
             change(&mut address);
@@ -236,27 +236,27 @@ mod tests {
         assert_eq!(with(|_| ()), Ok(()));
         assert_eq!(with(|a| a.host = "fe80::1".into()), Ok(()));
         assert_eq!(with(|a| a.hostname = Some("a-1.example".into())), Ok(()));
-        assert_eq!(with(|a| a.host.clear()), Err(BadAddress::EmptyHost));
-        assert_eq!(with(|a| a.host = "a b".into()), Err(BadAddress::BadHost));
-        assert_eq!(with(|a| a.host = "a,b".into()), Err(BadAddress::BadHost));
-        assert_eq!(with(|a| a.host = "a\n".into()), Err(BadAddress::BadHost));
-        assert_eq!(with(|a| a.host = "a".repeat(256)), Err(BadAddress::BadHost));
-        assert_eq!(with(|a| a.hostname = Some("a_b".into())), Err(BadAddress::BadHostname));
+        assert_eq!(with(|a| a.host.clear()), Err(AddressError::EmptyHost));
+        assert_eq!(with(|a| a.host = "a b".into()), Err(AddressError::BadHost));
+        assert_eq!(with(|a| a.host = "a,b".into()), Err(AddressError::BadHost));
+        assert_eq!(with(|a| a.host = "a\n".into()), Err(AddressError::BadHost));
+        assert_eq!(with(|a| a.host = "a".repeat(256)), Err(AddressError::BadHost));
+        assert_eq!(with(|a| a.hostname = Some("a_b".into())), Err(AddressError::BadHostname));
         assert_eq!(with(|a| a.zone = Some("eu-1a".into())), Ok(()));
-        assert_eq!(with(|a| a.zone = Some(String::new())), Err(BadAddress::BadZone));
-        assert_eq!(with(|a| a.zone = Some("a b".into())), Err(BadAddress::BadZone));
-        assert_eq!(with(|a| a.port = 0), Err(BadAddress::BadPort));
-        assert_eq!(with(|a| a.tls_port = 1), Err(BadAddress::BadPort));
-        assert_eq!(with(|a| a.bus_port = 0), Err(BadAddress::BadBusPort));
-        assert_eq!(with(|a| a.bus_port = 1), Err(BadAddress::BadBusPort));
+        assert_eq!(with(|a| a.zone = Some(String::new())), Err(AddressError::BadZone));
+        assert_eq!(with(|a| a.zone = Some("a b".into())), Err(AddressError::BadZone));
+        assert_eq!(with(|a| a.port = 0), Err(AddressError::BadPort));
+        assert_eq!(with(|a| a.tls_port = 1), Err(AddressError::BadPort));
+        assert_eq!(with(|a| a.bus_port = 0), Err(AddressError::BadBusPort));
+        assert_eq!(with(|a| a.bus_port = 1), Err(AddressError::BadBusPort));
     }
 
     #[test]
-    fn endpoint_types_are_read_as_the_directive_spells_them() {
+    fn endpoint_type_parses_directive_values() {
         for kind in [EndpointType::Ip, EndpointType::Hostname, EndpointType::UnknownEndpoint] {
             assert_eq!(kind.as_str().parse(), Ok(kind));
         }
         assert_eq!("IP".parse(), Ok(EndpointType::Ip));
-        assert_eq!("name".parse::<EndpointType>(), Err(BadEndpointType));
+        assert_eq!("name".parse::<EndpointType>(), Err(ParseEndpointTypeError));
     }
 }

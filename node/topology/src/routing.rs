@@ -96,7 +96,7 @@ impl<'a> Routing<'a> {
 
     /// Routes a command for `slot`. `is_leader` is true if this node leads its own shard.
     /// `readonly` is true if the connection is in `READONLY` mode *and* the command is read-only.
-    pub fn decide(&self, slot: Slot, i_am_leader: bool, readonly: bool) -> Route<'a> {
+    pub fn route(&self, slot: Slot, is_leader: bool, readonly: bool) -> Route<'a> {
         let Some(owner) = self.topology.shard_of(slot) else {
             return Route::Down(Down::SlotNotServed);
         };
@@ -104,7 +104,7 @@ impl<'a> Routing<'a> {
             return Route::Down(Down::Cluster);
         }
         let is_mine = self.myself.is_some_and(|node| node.shard == owner.id);
-        if is_mine && (i_am_leader || readonly) { Route::Local } else { self.redirect(slot, owner) }
+        if is_mine && (is_leader || readonly) { Route::Local } else { self.redirect(slot, owner) }
     }
 
     fn redirect(&self, slot: Slot, owner: &Shard) -> Route<'a> {

@@ -18,15 +18,15 @@ pub struct Slot(u16);
 
 /// The error for an out-of-range slot number or a reversed range.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct BadSlot;
+pub struct InvalidSlot;
 
-impl fmt::Display for BadSlot {
+impl fmt::Display for InvalidSlot {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("a slot must be between 0 and 16383, and a range must not end before it starts")
     }
 }
 
-impl core::error::Error for BadSlot {}
+impl core::error::Error for InvalidSlot {}
 
 impl Slot {
     /// Returns `None` unless `number` is below [`SLOT_COUNT`].
@@ -40,10 +40,10 @@ impl Slot {
 }
 
 impl TryFrom<u16> for Slot {
-    type Error = BadSlot;
+    type Error = InvalidSlot;
 
-    fn try_from(number: u16) -> Result<Self, BadSlot> {
-        Self::new(number).ok_or(BadSlot)
+    fn try_from(number: u16) -> Result<Self, InvalidSlot> {
+        Self::new(number).ok_or(InvalidSlot)
     }
 }
 
@@ -62,10 +62,10 @@ impl fmt::Display for Slot {
 /// Returns the hash slot of a key: its CRC16 modulo 16384. If the key has a hash tag (a non-empty
 /// part between the first `{` and the next `}`), only the tag is hashed.
 pub fn key_slot(key: &[u8]) -> Slot {
-    Slot(State::<XMODEM>::calculate(hashed_part(key)) % SLOT_COUNT)
+    Slot(State::<XMODEM>::calculate(hash_tag_or_key(key)) % SLOT_COUNT)
 }
 
-fn hashed_part(key: &[u8]) -> &[u8] {
+fn hash_tag_or_key(key: &[u8]) -> &[u8] {
     let Some(open) = key.iter().position(|byte| *byte == b'{') else { return key };
     let after = &key[open + 1..];
     match after.iter().position(|byte| *byte == b'}') {
@@ -89,7 +89,7 @@ impl SlotRange {
     ///
     /// # Errors
     /// Returns an error if either number is not a slot or `end` is less than `start`.
-    pub fn new(start: u16, end: u16) -> Result<Self, BadSlot> {
+    pub fn new(start: u16, end: u16) -> Result<Self, InvalidSlot> {
         (Slot::try_from(start)?, Slot::try_from(end)?).try_into()
     }
 
@@ -115,10 +115,10 @@ impl SlotRange {
 }
 
 impl TryFrom<(Slot, Slot)> for SlotRange {
-    type Error = BadSlot;
+    type Error = InvalidSlot;
 
-    fn try_from((start, end): (Slot, Slot)) -> Result<Self, BadSlot> {
-        if start <= end { Ok(Self { start, end }) } else { Err(BadSlot) }
+    fn try_from((start, end): (Slot, Slot)) -> Result<Self, InvalidSlot> {
+        if start <= end { Ok(Self { start, end }) } else { Err(InvalidSlot) }
     }
 }
 
@@ -152,25 +152,25 @@ impl SlotMap {
 
     /// Returns the owner's index in the shard list.
     pub(crate) fn owner(&self, slot: Slot) -> Option<usize> {
-        let place = self.0[usize::from(slot.0)];
-        (place != UNOWNED).then_some(usize::from(place))
+        let index = self.0[usize::from(slot.0)];
+        (index != UNOWNED).then_some(usize::from(index))
     }
 
     /// Assigns a slot to the shard at `index`, or unassigns it.
-    pub(crate) fn set(&mut self, slot: Slot, place: Option<usize>) {
-        let place = place.map_or(UNOWNED, |place| {
-            u16::try_from(place).expect("there are fewer shards than slots")
+    pub(crate) fn set(&mut self, slot: Slot, index: Option<usize>) {
+        let index = index.map_or(UNOWNED, |index| {
+            u16::try_from(index).expect("there are fewer shards than slots")
         });
-        self.0[usize::from(slot.0)] = place;
+        self.0[usize::from(slot.0)] = index;
     }
 
     /// Decrements the indexes above `removed` after that shard has been removed from the list.
     /// Panics if it still owns a slot.
-    pub(crate) fn close_gap(&mut self, removed: usize) {
-        for place in &mut self.0 {
-            assert!(usize::from(*place) != removed, "a shard that owns slots was removed");
-            if *place != UNOWNED && usize::from(*place) > removed {
-                *place -= 1;
+    pub(crate) fn remove_shard(&mut self, removed: usize) {
+        for index in &mut self.0 {
+            assert!(usize::from(*index) != removed, "a shard that owns slots was removed");
+            if *index != UNOWNED && usize::from(*index) > removed {
+                *index -= 1;
             }
         }
     }
@@ -191,7 +191,7 @@ impl SlotMap {
     }
 
     pub(crate) fn assigned_count(&self) -> u16 {
-        self.0.iter().filter(|place| **place != UNOWNED).count() as u16
+        self.0.iter().filter(|index| **index != UNOWNED).count() as u16
     }
 }
 
@@ -199,7 +199,7 @@ impl SlotMap {
 impl fmt::Debug for SlotMap {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let ranges = self.ranges();
-        f.debug_map().entries(ranges.iter().map(|(range, place)| (range, place))).finish()
+        f.debug_map().entries(ranges.iter().map(|(range, index)| (range, index))).finish()
     }
 }
 
@@ -218,7 +218,7 @@ mod tests {
 
     /// The expected values are the `CLUSTER KEYSLOT` replies of Redis 7.0.15.
     #[test]
-    fn keys_fall_into_the_slots_that_redis_gives_them() {
+    fn key_slot_matches_redis() {
         let table: [(&str, u16); 13] = [
             ("foo", 12182),
             ("bar", 5061),
@@ -240,21 +240,21 @@ mod tests {
     }
 
     #[test]
-    fn a_range_is_made_of_slots_in_order() {
+    fn range_validates_bounds_and_order() {
         assert_eq!(SlotRange::new(0, 16383), Ok(SlotRange::ALL));
-        assert_eq!(SlotRange::new(0, 16384), Err(BadSlot));
-        assert_eq!(SlotRange::new(2, 1), Err(BadSlot));
+        assert_eq!(SlotRange::new(0, 16384), Err(InvalidSlot));
+        assert_eq!(SlotRange::new(2, 1), Err(InvalidSlot));
         assert_eq!(SlotRange::new(7, 7).expect("in order").to_string(), "7");
         assert_eq!(SlotRange::new(7, 8).expect("in order").to_string(), "7-8");
         assert_eq!(SlotRange::ALL.slot_count(), SLOT_COUNT);
     }
 
     #[test]
-    fn the_map_reports_gaps_and_neighbours() {
+    fn slot_map_merges_adjacent_slots_and_skips_gaps() {
         let mut map = SlotMap::empty();
         assert!(map.ranges().is_empty());
-        for (number, place) in [(0, 1), (1, 1), (2, 0), (4, 0), (16383, 2)] {
-            map.set(Slot(number), Some(place));
+        for (number, index) in [(0, 1), (1, 1), (2, 0), (4, 0), (16383, 2)] {
+            map.set(Slot(number), Some(index));
         }
         let shown = alloc::format!("{map:?}");
         assert!(shown.contains("SlotRange"), "{shown}");
@@ -268,7 +268,7 @@ mod tests {
         map.set(Slot(4), Some(2));
         map.set(Slot(0), None);
         map.set(Slot(1), None);
-        map.close_gap(1);
+        map.remove_shard(1);
         assert_eq!(map.ranges(), [(range(2, 2), 0), (range(4, 4), 1)]);
     }
 }

@@ -60,7 +60,7 @@ impl Shard {
 
     /// Whether the shard has ever had a leader. Until then, it is unknown whether its first node
     /// will bootstrap the group.
-    pub fn has_begun(&self) -> bool {
+    pub fn is_bootstrapped(&self) -> bool {
         self.term > Term(0)
     }
 }
@@ -111,23 +111,23 @@ impl Topology {
 
     /// Builds the topology that a valid plan describes. Shards get consecutive config epochs
     /// starting at 1, like the masters of a new Redis Cluster.
-    pub fn of_plan(plan: &Plan) -> Self {
+    pub fn from_plan(plan: &Plan) -> Self {
         let mut topology = Self::unformed();
         topology.cluster = Some(plan.cluster_id);
         topology.epoch = Epoch(plan.shards.len() as u64);
         topology.nodes = plan.nodes.iter().map(|node| (node.id, node.clone())).collect();
         topology.voters.clone_from(&plan.topology_voters);
-        for (place, shard) in plan.shards.iter().enumerate() {
+        for (index, shard) in plan.shards.iter().enumerate() {
             topology.shards.push(Shard {
                 id: shard.id,
                 members: shard.members.clone(),
                 leader: None,
                 term: Term(0),
-                config_epoch: Epoch(place as u64 + 1),
+                config_epoch: Epoch(index as u64 + 1),
                 function_version: 0,
             });
             for slot in shard.slots.iter().flat_map(|range| range.slots()) {
-                topology.slots.set(slot, Some(place));
+                topology.slots.set(slot, Some(index));
             }
         }
         topology
@@ -179,19 +179,19 @@ impl Topology {
     }
 
     /// Returns the shard that the node is a member of.
-    pub fn home_of(&self, node: NodeId) -> Option<&Shard> {
+    pub fn shard_of_node(&self, node: NodeId) -> Option<&Shard> {
         self.shard(self.node(node)?.shard)
     }
 
     /// The shard that owns a slot, in constant time.
     pub fn shard_of(&self, slot: Slot) -> Option<&Shard> {
-        self.slots.owner(slot).map(|place| &self.shards[place])
+        self.slots.owner(slot).map(|index| &self.shards[index])
     }
 
     /// Iterates over the owned slot ranges and their owners, in slot order. Scans the whole slot
     /// map.
     pub fn slot_ranges(&self) -> impl Iterator<Item = (SlotRange, &Shard)> {
-        self.slots.ranges().into_iter().map(|(range, place)| (range, &self.shards[place]))
+        self.slots.ranges().into_iter().map(|(range, index)| (range, &self.shards[index]))
     }
 
     /// Returns the slots of one shard. Scans the whole slot map.
@@ -241,7 +241,7 @@ impl Topology {
 
     /// Returns the job that currently locks the slot.
     pub fn migration_of(&self, slot: Slot) -> Option<&Migration> {
-        let mut binding = self.migrations.iter().filter(|job| job.binds_slots());
+        let mut binding = self.migrations.iter().filter(|job| job.locks_slots());
         binding.find(|job| job.slots.iter().any(|range| range.contains(slot)))
     }
 

@@ -13,7 +13,7 @@ use alloc::vec::Vec;
 
 use serde::{Deserialize, Serialize};
 
-use crate::text::Text;
+use crate::text::ByteString;
 
 /// The number of tombstones kept for deleted users.
 pub const REMOVED_USERS_MAX: usize = 1024;
@@ -27,10 +27,10 @@ pub struct Users {
     /// Starts at 1 and increases by one with each change.
     pub version: u64,
     /// ACL rules by user name.
-    pub rules: BTreeMap<Text, Text>,
+    pub rules: BTreeMap<ByteString, ByteString>,
     /// Tombstones of recently deleted users, oldest first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub removed: Vec<Text>,
+    pub removed: Vec<ByteString>,
 }
 
 /// An atomic change to the ACL users.
@@ -40,20 +40,20 @@ pub struct UserChange {
     /// The version that this change creates: the current one plus one.
     pub version: u64,
     /// Users to create or replace, as names and rules.
-    pub set: Vec<(Text, Text)>,
+    pub set: Vec<(ByteString, ByteString)>,
     /// Names of the users to delete.
-    pub removed: Vec<Text>,
+    pub removed: Vec<ByteString>,
 }
 
 impl Users {
     /// Whether the change is already in effect.
-    pub(crate) fn reflect(&self, change: &UserChange) -> bool {
+    pub(crate) fn already_contains(&self, change: &UserChange) -> bool {
         change.set.iter().all(|(name, rules)| self.rules.get(name) == Some(rules))
             && change.removed.iter().all(|name| self.removed.contains(name))
     }
 
     /// Applies a change without checking its version.
-    pub(crate) fn change(&mut self, change: UserChange) {
+    pub(crate) fn apply(&mut self, change: UserChange) {
         self.version = change.version;
         for name in change.removed {
             self.rules.remove(&name);
@@ -69,7 +69,7 @@ impl Users {
     }
 
     /// Returns the total size of names, rules and tombstones.
-    pub(crate) fn bytes(&self) -> usize {
+    pub(crate) fn size_bytes(&self) -> usize {
         let rules = self.rules.iter().map(|(name, rules)| name.0.len() + rules.0.len());
         rules.sum::<usize>() + self.removed.iter().map(|name| name.0.len()).sum::<usize>()
     }

@@ -12,31 +12,31 @@
 use std::hash::{BuildHasherDefault, DefaultHasher};
 
 use indexmap::IndexSet;
-use quoris_topology::migration::{Mark, Order, Phase, Side, SourceDuty, Step, TargetDuty};
+use quoris_topology::migration::{LocalSlotState, MigrationSpec, Phase, Side, SourceAction, Step, TargetAction};
 use quoris_topology::{JobId, Migration, ShardId};
 
 /// A deliberate protocol bug that the model check must detect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Mistake {
+enum Mutant {
     /// The source keeps serving while the decision is made.
-    ForgetTheSeal,
+    SkipSeal,
     /// The decision is proposed while chunks are still unacknowledged.
-    DecideBeforeTheTail,
+    DecideBeforeLastAck,
     /// The source deletes the slot when everything has been sent.
     DropEarly,
     /// The target serves the slot when everything has arrived.
     ServeEarly,
     /// A new source leader seals and decides without knowing what was sent.
-    TakeOverBlindly,
+    ReuseOldAttempt,
     /// The target applies retransmitted chunks twice.
-    IgnoreNumbers,
+    SkipDeduplication,
     /// The source resumes serving when the decision is delayed.
-    LoseHeart,
+    UnsealOnTimeout,
 }
 
 /// The remaining number of client writes and of each kind of fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-struct Luck {
+struct Budget {
     writes: u8,
     source_leaders: u8,
     target_leaders: u8,
@@ -46,8 +46,8 @@ struct Luck {
 
 /// One state of the model.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-struct World {
-    luck: Luck,
+struct Model {
+    budget: Budget,
     job: Migration,
     /// Proposed steps that may commit at any time.
     proposals: Vec<Step>,
@@ -60,7 +60,7 @@ struct World {
 /// The source shard's replicated state and its leaders.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct Source {
-    mark: Mark,
+    mark: LocalSlotState,
     is_dropped: bool,
     leader: Sender,
     /// A former leader that does not know it was deposed.
@@ -94,19 +94,19 @@ struct Export {
 /// The target shard's replicated state and its leader's in-memory state.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct Target {
-    mark: Mark,
+    mark: LocalSlotState,
     serves: bool,
     /// The versions of the pieces that the value consists of.
     value: Vec<u8>,
     /// The sequence number of the last chunk applied. `None` after a leader change.
-    parcels: Option<u8>,
+    last_chunk: Option<u8>,
     view: Migration,
 }
 
 const PIECES: u8 = 2;
 
 /// Receives a mutation that produces a successor state.
-type Then<'a> = &'a mut dyn FnMut(&dyn Fn(&mut World));
+type Then<'a> = &'a mut dyn FnMut(&dyn Fn(&mut Model));
 
 impl Export {
     fn new(attempt: u32) -> Self {
@@ -127,24 +127,24 @@ impl Export {
     }
 }
 
-impl World {
-    fn new(luck: Luck) -> Self {
+impl Model {
+    fn new(budget: Budget) -> Self {
         let (from, to) = (ShardId::new([1; 20]), ShardId::new([2; 20]));
-        let order = Order { id: JobId::new([3; 20]), slots: Vec::new(), from, to };
+        let order = MigrationSpec { id: JobId::new([3; 20]), slots: Vec::new(), from, to };
         let job = Migration::new(&order, Vec::new(), 0);
         let leader = Sender { name: 1, view: job.clone(), export: None };
-        let source = Source { mark: Mark::None, is_dropped: false, leader, deposed: None };
-        let (mark, value, view) = (Mark::None, Vec::new(), job.clone());
-        let target = Target { mark, serves: false, value, parcels: None, view };
-        World { luck, job, proposals: Vec::new(), written: 1, source, target }
+        let source = Source { mark: LocalSlotState::None, is_dropped: false, leader, deposed: None };
+        let (mark, value, view) = (LocalSlotState::None, Vec::new(), job.clone());
+        let target = Target { mark, serves: false, value, last_chunk: None, view };
+        Model { budget, job, proposals: Vec::new(), written: 1, source, target }
     }
 
     fn source_serves(&self) -> bool {
-        self.source.mark == Mark::None && !self.source.is_dropped
+        self.source.mark == LocalSlotState::None && !self.source.is_dropped
     }
 
     /// Returns the safety invariant that this state violates, if any.
-    fn broken_promise(&self) -> Option<&'static str> {
+    fn violated_invariant(&self) -> Option<&'static str> {
         let is_whole = self.target.value == [self.written; PIECES as usize];
         if self.source_serves() && self.target.serves {
             return Some("two shards serve the slot");
@@ -169,33 +169,33 @@ impl World {
     }
 
     /// Returns all successor states.
-    fn next(&self, mistake: Option<Mistake>) -> Vec<World> {
+    fn successors(&self, mutant: Option<Mutant>) -> Vec<Model> {
         let mut next = Vec::new();
-        let mut then = |change: &dyn Fn(&mut World)| {
-            let mut world = self.clone();
-            change(&mut world);
-            if world != *self {
-                next.push(world);
+        let mut then = |change: &dyn Fn(&mut Model)| {
+            let mut model = self.clone();
+            change(&mut model);
+            if model != *self {
+                next.push(model);
             }
         };
         self.clients(&mut then);
         self.topology(&mut then);
-        self.misfortunes(&mut then);
-        self.source_steps(mistake, &mut then);
-        self.target_steps(mistake, &mut then);
+        self.faults(&mut then);
+        self.source_steps(mutant, &mut then);
+        self.target_steps(mutant, &mut then);
         next
     }
 
     fn clients(&self, then: Then<'_>) {
-        if self.luck.writes == 0 {
+        if self.budget.writes == 0 {
             return;
         }
         if self.source_serves() || self.target.serves {
-            then(&|world| {
-                world.luck.writes -= 1;
-                world.written += 1;
-                if world.target.serves {
-                    world.target.value = vec![world.written; usize::from(PIECES)];
+            then(&|model| {
+                model.budget.writes -= 1;
+                model.written += 1;
+                if model.target.serves {
+                    model.target.value = vec![model.written; usize::from(PIECES)];
                 }
             });
         }
@@ -203,137 +203,137 @@ impl World {
 
     fn topology(&self, then: Then<'_>) {
         for at in 0..self.proposals.len() {
-            then(&|world| {
-                let step = world.proposals.remove(at);
-                let _ = world.job.take(step, 0);
+            then(&|model| {
+                let step = model.proposals.remove(at);
+                let _ = model.job.apply_step(step, 0);
             });
         }
-        then(&|world| world.source.leader.learn(&self.job));
-        then(&|world| {
-            if let Some(deposed) = &mut world.source.deposed {
+        then(&|model| model.source.leader.learn(&self.job));
+        then(&|model| {
+            if let Some(deposed) = &mut model.source.deposed {
                 deposed.learn(&self.job);
             }
         });
-        then(&|world| world.target.view = self.job.clone());
+        then(&|model| model.target.view = self.job.clone());
     }
 
-    fn misfortunes(&self, then: Then<'_>) {
-        if self.luck.cancels > 0 {
-            then(&|world| {
-                world.luck.cancels -= 1;
-                world.propose(Step::Cancel { reason: String::new() });
+    fn faults(&self, then: Then<'_>) {
+        if self.budget.cancels > 0 {
+            then(&|model| {
+                model.budget.cancels -= 1;
+                model.propose(Step::Cancel { reason: String::new() });
             });
         }
-        if self.luck.breaks > 0 {
-            then(&|world| {
-                world.luck.breaks -= 1;
-                if let Some(export) = &mut world.source.leader.export {
+        if self.budget.breaks > 0 {
+            then(&|model| {
+                model.budget.breaks -= 1;
+                if let Some(export) = &mut model.source.leader.export {
                     export.on_stream = 0;
                 }
             });
         }
         // A new leader's topology may be older than its predecessor's.
-        let unaware = World::new(self.luck).job;
-        if self.luck.target_leaders > 0 {
-            then(&|world| {
-                world.luck.target_leaders -= 1;
-                world.target.view = unaware.clone();
-                world.target.parcels = None;
+        let unaware = Model::new(self.budget).job;
+        if self.budget.target_leaders > 0 {
+            then(&|model| {
+                model.budget.target_leaders -= 1;
+                model.target.view = unaware.clone();
+                model.target.last_chunk = None;
             });
         }
-        if self.luck.source_leaders > 0 {
-            for goes_on in [false, true] {
-                then(&|world| {
-                    world.luck.source_leaders -= 1;
-                    let name = world.source.leader.name + 1;
+        if self.budget.source_leaders > 0 {
+            for keeps_running in [false, true] {
+                then(&|model| {
+                    model.budget.source_leaders -= 1;
+                    let name = model.source.leader.name + 1;
                     let leader = Sender { name, view: unaware.clone(), export: None };
-                    let deposed = std::mem::replace(&mut world.source.leader, leader);
-                    world.source.deposed = goes_on.then_some(deposed);
+                    let deposed = std::mem::replace(&mut model.source.leader, leader);
+                    model.source.deposed = keeps_running.then_some(deposed);
                 });
             }
         }
     }
 
-    fn source_steps(&self, mistake: Option<Mistake>, then: Then<'_>) {
+    fn source_steps(&self, mutant: Option<Mutant>, then: Then<'_>) {
         let Source { mark, leader, .. } = &self.source;
         let view = &leader.view;
-        let is_blind = mistake == Some(Mistake::TakeOverBlindly) && view.attempt > 0;
+        let is_blind = mutant == Some(Mutant::ReuseOldAttempt) && view.attempt > 0;
         let carries = leader.export.is_some() || is_blind;
-        match view.source_duty(*mark, carries) {
-            SourceDuty::Begin => then(&|world| {
+        match view.source_action(*mark, carries) {
+            SourceAction::Begin => then(&|model| {
                 let (attempt, reason) = (view.attempt + 1, String::new());
-                world.propose(Step::Begin { attempt, carrier: leader.name, reason });
+                model.propose(Step::Begin { attempt, carrier: leader.name, reason });
             }),
-            SourceDuty::Carry if leader.export.is_none() => then(&|world| {
+            SourceAction::Continue if leader.export.is_none() => then(&|model| {
                 let mut export = Export::new(view.attempt);
-                (export.version, export.pieces) = (world.written, PIECES);
-                world.source.leader.export = Some(export);
+                (export.version, export.pieces) = (model.written, PIECES);
+                model.source.leader.export = Some(export);
             }),
-            SourceDuty::Carry => {
+            SourceAction::Continue => {
                 let export = leader.export.as_ref().expect("the leader owns the attempt");
-                if *mark == Mark::None && export.has_sent(self.written) {
-                    then(&|world| world.source.mark = Mark::Sealed(view.attempt));
+                if *mark == LocalSlotState::None && export.has_sent(self.written) {
+                    then(&|model| model.source.mark = LocalSlotState::Sealed(view.attempt));
                 }
             }
-            SourceDuty::Unseal => then(&|world| world.source.mark = Mark::None),
-            SourceDuty::Drop => then(&|world| world.source.drop_slot()),
-            SourceDuty::Settle => then(&|world| {
-                world.job.settle(Side::Source);
+            SourceAction::Unseal => then(&|model| model.source.mark = LocalSlotState::None),
+            SourceAction::Drop => then(&|model| model.source.drop_slot()),
+            SourceAction::Settle => then(&|model| {
+                model.job.settle(Side::Source);
             }),
-            SourceDuty::Wait | SourceDuty::Rest => {}
+            SourceAction::Wait | SourceAction::Done => {}
         }
-        if mistake == Some(Mistake::LoseHeart) && matches!(mark, Mark::Sealed(_)) {
-            then(&|world| world.source.mark = Mark::None);
+        if mutant == Some(Mutant::UnsealOnTimeout) && matches!(mark, LocalSlotState::Sealed(_)) {
+            then(&|model| model.source.mark = LocalSlotState::None);
         }
-        if mistake == Some(Mistake::DropEarly) && self.may_decide(leader, None) {
-            then(&|world| world.source.drop_slot());
+        if mutant == Some(Mutant::DropEarly) && self.may_decide(leader, None) {
+            then(&|model| model.source.drop_slot());
         }
-        self.sending(mistake, then, |world| Some(&mut world.source.leader));
-        self.sending(mistake, then, |world| world.source.deposed.as_mut());
+        self.sending(mutant, then, |model| Some(&mut model.source.leader));
+        self.sending(mutant, then, |model| model.source.deposed.as_mut());
     }
 
     /// Steps that a leader takes as long as it believes it leads. They need no entry in the
     /// source's log.
     fn sending(
         &self,
-        mistake: Option<Mistake>,
+        mutant: Option<Mutant>,
         then: Then<'_>,
-        who: fn(&mut World) -> Option<&mut Sender>,
+        who: fn(&mut Model) -> Option<&mut Sender>,
     ) {
         let mut copy = self.clone();
         let Some(sender) = who(&mut copy) else { return };
         let Some(export) = &sender.export else { return };
-        let with = |world: &mut World, change: &dyn Fn(&mut Export)| {
-            let export = who(world).and_then(|sender| sender.export.as_mut());
+        let with = |model: &mut Model, change: &dyn Fn(&mut Export)| {
+            let export = who(model).and_then(|sender| sender.export.as_mut());
             change(export.expect("the export was checked above"));
         };
         if !export.has_sent(self.written) && export.unconfirmed.len() < 2 && !self.source.is_dropped
         {
-            then(&|world| with(world, &|export| export.send(self.written)));
+            then(&|model| with(model, &|export| export.send(self.written)));
         }
-        let is_staged = self.target.mark == Mark::Staged(export.attempt);
-        let Some(parcels) = self.target.parcels.filter(|_| is_staged) else {
+        let is_staged = self.target.mark == LocalSlotState::Staged(export.attempt);
+        let Some(parcels) = self.target.last_chunk.filter(|_| is_staged) else {
             let (attempt, carrier) = (export.attempt + 1, sender.name);
             if is_staged && sender.view.attempt == export.attempt {
                 let reason = String::new();
-                then(&|world| {
-                    world.propose(Step::Begin { attempt, carrier, reason: reason.clone() });
+                then(&|model| {
+                    model.propose(Step::Begin { attempt, carrier, reason: reason.clone() });
                 });
             }
             return;
         };
         if usize::from(export.on_stream) < export.unconfirmed.len() {
-            let parcel = export.unconfirmed[usize::from(export.on_stream)];
+            let chunk = export.unconfirmed[usize::from(export.on_stream)];
             let number = export.confirmed + export.on_stream + 1;
-            then(&|world| {
-                with(world, &|export| export.on_stream += 1);
-                world.target.take_in(number, parcel, mistake);
+            then(&|model| {
+                with(model, &|export| export.on_stream += 1);
+                model.target.receive_chunk(number, chunk, mutant);
             });
         }
         if parcels > export.confirmed {
             let received = parcels - export.confirmed;
-            then(&|world| {
-                with(world, &|export| {
+            then(&|model| {
+                with(model, &|export| {
                     let received = received.min(export.unconfirmed.len() as u8);
                     export.confirmed += received;
                     export.on_stream = export.on_stream.saturating_sub(received);
@@ -341,50 +341,50 @@ impl World {
                 });
             });
         }
-        if self.may_decide(sender, mistake) {
+        if self.may_decide(sender, mutant) {
             let attempt = export.attempt;
-            then(&|world| world.propose(Step::Move { attempt, keys: 0, bytes: 0 }));
+            then(&|model| model.propose(Step::Move { attempt, keys: 0, bytes: 0 }));
         }
     }
 
-    fn may_decide(&self, sender: &Sender, mistake: Option<Mistake>) -> bool {
+    fn may_decide(&self, sender: &Sender, mutant: Option<Mutant>) -> bool {
         let Some(export) = &sender.export else { return false };
-        let is_sealed = self.source.mark == Mark::Sealed(export.attempt);
-        (is_sealed || mistake == Some(Mistake::ForgetTheSeal))
+        let is_sealed = self.source.mark == LocalSlotState::Sealed(export.attempt);
+        (is_sealed || mutant == Some(Mutant::SkipSeal))
             && export.has_sent(self.written)
-            && (export.unconfirmed.is_empty() || mistake == Some(Mistake::DecideBeforeTheTail))
+            && (export.unconfirmed.is_empty() || mutant == Some(Mutant::DecideBeforeLastAck))
     }
 
-    fn target_steps(&self, mistake: Option<Mistake>, then: Then<'_>) {
+    fn target_steps(&self, mutant: Option<Mutant>, then: Then<'_>) {
         let Target { mark, view, .. } = &self.target;
-        match view.target_duty(*mark) {
-            TargetDuty::Stage => then(&|world| {
-                let target = &mut world.target;
-                target.mark = Mark::Staged(view.attempt);
+        match view.target_action(*mark) {
+            TargetAction::Stage => then(&|model| {
+                let target = &mut model.target;
+                target.mark = LocalSlotState::Staged(view.attempt);
                 target.value.clear();
-                target.parcels = Some(0);
+                target.last_chunk = Some(0);
             }),
-            TargetDuty::Serve => then(&|world| world.target.serve()),
-            TargetDuty::Discard => then(&|world| {
-                world.target.mark = Mark::None;
-                world.target.value.clear();
+            TargetAction::Serve => then(&|model| model.target.serve()),
+            TargetAction::Discard => then(&|model| {
+                model.target.mark = LocalSlotState::None;
+                model.target.value.clear();
             }),
-            TargetDuty::Settle => then(&|world| {
-                world.job.settle(Side::Target);
+            TargetAction::Settle => then(&|model| {
+                model.job.settle(Side::Target);
             }),
-            TargetDuty::Keep if mistake == Some(Mistake::ServeEarly) => {
+            TargetAction::Receive if mutant == Some(Mutant::ServeEarly) => {
                 if self.may_decide(&self.source.leader, None) {
-                    then(&|world| world.target.serve());
+                    then(&|model| model.target.serve());
                 }
             }
-            TargetDuty::Wait | TargetDuty::Keep | TargetDuty::Rest => {}
+            TargetAction::Wait | TargetAction::Receive | TargetAction::Done => {}
         }
     }
 }
 
 impl Source {
     fn drop_slot(&mut self) {
-        (self.mark, self.is_dropped) = (Mark::None, true);
+        (self.mark, self.is_dropped) = (LocalSlotState::None, true);
     }
 }
 
@@ -401,12 +401,12 @@ impl Sender {
 }
 
 impl Target {
-    fn take_in(&mut self, number: u8, (version, piece): (u8, u8), mistake: Option<Mistake>) {
-        let last = self.parcels.expect("the stream is refused otherwise");
-        if number != last + 1 && mistake != Some(Mistake::IgnoreNumbers) {
+    fn receive_chunk(&mut self, number: u8, (version, piece): (u8, u8), mutant: Option<Mutant>) {
+        let last = self.last_chunk.expect("the stream is refused otherwise");
+        if number != last + 1 && mutant != Some(Mutant::SkipDeduplication) {
             return;
         }
-        self.parcels = Some(last.max(number));
+        self.last_chunk = Some(last.max(number));
         if piece == 0 {
             self.value.clear();
         }
@@ -414,69 +414,69 @@ impl Target {
     }
 
     fn serve(&mut self) {
-        (self.mark, self.serves) = (Mark::None, true);
+        (self.mark, self.serves) = (LocalSlotState::None, true);
     }
 }
 
 /// Explores all reachable states breadth-first and returns their number.
-fn explore(luck: Luck, mistake: Option<Mistake>) -> Result<usize, String> {
-    let mut worlds: IndexSet<World, BuildHasherDefault<DefaultHasher>> = IndexSet::default();
-    let mut ways: Vec<(usize, usize)> = Vec::new();
-    worlds.insert(World::new(luck));
+fn explore(budget: Budget, mutant: Option<Mutant>) -> Result<usize, String> {
+    let mut states: IndexSet<Model, BuildHasherDefault<DefaultHasher>> = IndexSet::default();
+    let mut edges: Vec<(usize, usize)> = Vec::new();
+    states.insert(Model::new(budget));
     let mut at = 0;
-    while at < worlds.len() {
-        for world in worlds[at].next(mistake) {
-            if let Some(broken) = world.broken_promise() {
-                return Err(format!("{broken}: {world:#?}"));
+    while at < states.len() {
+        for model in states[at].successors(mutant) {
+            if let Some(broken) = model.violated_invariant() {
+                return Err(format!("{broken}: {model:#?}"));
             }
-            ways.push((worlds.insert_full(world).0, at));
+            edges.push((states.insert_full(model).0, at));
         }
         at += 1;
     }
     // Liveness: search backwards from the final states. Any state not reached is stuck.
-    ways.sort_unstable();
-    let mut reaches: Vec<bool> = worlds.iter().map(World::is_over).collect();
-    let mut open: Vec<usize> = (0..worlds.len()).filter(|at| reaches[*at]).collect();
+    edges.sort_unstable();
+    let mut reaches: Vec<bool> = states.iter().map(Model::is_over).collect();
+    let mut open: Vec<usize> = (0..states.len()).filter(|at| reaches[*at]).collect();
     while let Some(to) = open.pop() {
-        let first = ways.partition_point(|way| way.0 < to);
-        for (_, from) in ways[first..].iter().take_while(|way| way.0 == to) {
+        let first = edges.partition_point(|edge| edge.0 < to);
+        for (_, from) in edges[first..].iter().take_while(|edge| edge.0 == to) {
             if !std::mem::replace(&mut reaches[*from], true) {
                 open.push(*from);
             }
         }
     }
     match reaches.iter().position(|reaches| !reaches) {
-        Some(stuck) => Err(format!("the job never ends: {:#?}", worlds[stuck])),
-        None => Ok(worlds.len()),
+        Some(stuck) => Err(format!("the job never ends: {:#?}", states[stuck])),
+        None => Ok(states.len()),
     }
 }
 
-const fn luck(writes: u8, leaders: (u8, u8), breaks: u8, cancels: u8) -> Luck {
-    Luck { writes, source_leaders: leaders.0, target_leaders: leaders.1, breaks, cancels }
+const fn budget_of(writes: u8, leaders: (u8, u8), breaks: u8, cancels: u8) -> Budget {
+    Budget { writes, source_leaders: leaders.0, target_leaders: leaders.1, breaks, cancels }
 }
 
 #[test]
-fn a_slot_has_one_owner_and_loses_nothing_whatever_happens() {
-    for luck in [luck(1, (1, 0), 0, 0), luck(1, (0, 1), 1, 1), luck(0, (1, 0), 0, 1)] {
-        let visited = explore(luck, None).unwrap_or_else(|problem| panic!("{luck:?}: {problem}"));
-        println!("{visited} states with {luck:?}");
-        assert!(visited > 1000, "{luck:?} reaches only {visited} states");
+fn migration_is_safe_and_live_in_every_interleaving() {
+    for budget in [budget_of(1, (1, 0), 0, 0), budget_of(1, (0, 1), 1, 1), budget_of(0, (1, 0), 0, 1)] {
+        let visited = explore(budget, None).unwrap_or_else(|error| panic!("{budget:?}: {error}"));
+        println!("{visited} states with {budget:?}");
+        assert!(visited > 1000, "{budget:?} reaches only {visited} states");
     }
 }
 
 #[test]
-fn every_part_of_the_protocol_is_needed() {
+fn every_mutant_is_detected() {
     let table = [
-        (Mistake::ForgetTheSeal, luck(1, (0, 0), 0, 0)),
-        (Mistake::DecideBeforeTheTail, luck(0, (0, 0), 0, 0)),
-        (Mistake::DropEarly, luck(0, (0, 0), 0, 1)),
-        (Mistake::ServeEarly, luck(0, (0, 0), 0, 1)),
-        (Mistake::TakeOverBlindly, luck(1, (1, 0), 0, 0)),
-        (Mistake::IgnoreNumbers, luck(0, (0, 0), 1, 0)),
-        (Mistake::LoseHeart, luck(1, (0, 0), 0, 0)),
+        (Mutant::SkipSeal, budget_of(1, (0, 0), 0, 0)),
+        (Mutant::DecideBeforeLastAck, budget_of(0, (0, 0), 0, 0)),
+        (Mutant::DropEarly, budget_of(0, (0, 0), 0, 1)),
+        (Mutant::ServeEarly, budget_of(0, (0, 0), 0, 1)),
+        (Mutant::ReuseOldAttempt, budget_of(1, (1, 0), 0, 0)),
+        (Mutant::SkipDeduplication, budget_of(0, (0, 0), 1, 0)),
+        (Mutant::UnsealOnTimeout, budget_of(1, (0, 0), 0, 0)),
     ];
-    for (mistake, luck) in table {
-        let found = explore(luck, Some(mistake));
-        assert!(found.is_err(), "mutant {mistake:?} was not detected");
+    for (mutant, budget) in table {
+        let found = explore(budget, Some(mutant));
+        assert!(found.is_err(), "mutant {mutant:?} was not detected");
     }
 }

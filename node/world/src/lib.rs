@@ -5,17 +5,17 @@
 //!
 //! All wall-clock reads and random numbers must go through [`Clock`] and [`Entropy`].
 
-pub mod journal;
+pub mod event_log;
 
 use std::rc::Rc;
 use std::sync::Arc;
 
 pub use quoris_consensus::Clock;
-use quoris_consensus::{Offload, Syncers, Transport};
+use quoris_consensus::{Offload, SyncerFactory, Transport};
 use quoris_storage::{DataDir, Disk, Meta};
 use tokio::sync::watch;
 
-use self::journal::Journal;
+use self::event_log::EventLog;
 
 /// A source of random numbers.
 pub trait Entropy {
@@ -41,7 +41,7 @@ pub trait Entropy {
 }
 
 /// The external dependencies of a node. They are kept across a restart within the same process.
-pub struct World<T: Transport> {
+pub struct Env<T: Transport> {
     /// Carries client connections and the cluster bus.
     pub transport: T,
     /// Stores segments and snapshot files.
@@ -52,9 +52,9 @@ pub struct World<T: Transport> {
     pub data: Rc<DataDir>,
     pub clock: Rc<dyn Clock>,
     pub entropy: Rc<dyn Entropy>,
-    pub journal: Rc<dyn Journal>,
+    pub event_log: Rc<dyn EventLog>,
     /// Creates the syncer of the shard's log.
-    pub syncers: Syncers,
+    pub syncers: SyncerFactory,
     /// Where snapshot files are written.
     pub offload: Offload,
     /// The highest engine version that the node supports. The simulation lowers it to model older
@@ -95,7 +95,7 @@ impl Default for Stop {
 
 impl Stop {
     /// Requests that the node stop. Only the first request takes effect.
-    pub fn ask(&self, exit: Exit) {
+    pub fn request(&self, exit: Exit) {
         self.0.send_if_modified(|current| {
             let first = current.is_none();
             current.get_or_insert(exit);
@@ -104,7 +104,7 @@ impl Stop {
     }
 
     /// Subscribes to the stop request, which is `None` until one is made.
-    pub fn asked(&self) -> watch::Receiver<Option<Exit>> {
+    pub fn subscribe(&self) -> watch::Receiver<Option<Exit>> {
         self.0.subscribe()
     }
 }

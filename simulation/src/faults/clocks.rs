@@ -4,16 +4,16 @@
 use std::cell::RefCell;
 use std::rc::Rc;
 
-use super::links::between;
-use super::{Fault, one_of};
+use super::network::for_each_link;
+use super::{Fault, pick_index};
 use crate::random::Random;
-use crate::stage::Stage;
-use crate::theme::Shape;
+use crate::harness::Harness;
+use crate::profile::ClusterSpec;
 
 /// The maximum offset of a skewed clock in either direction, in milliseconds.
-const APART_MS: u64 = 3_000;
+const SKEW_MAX_MS: u64 = 3_000;
 /// The maximum clock jump in either direction, in milliseconds.
-const JUMP_MS: u64 = 60_000;
+const JUMP_MAX_MS: u64 = 60_000;
 /// The maximum boot clock drift in parts per thousand, just within what the leader lease tolerates.
 const DRIFT_MAX: u64 = 95;
 /// The values of `cluster-node-timeout` that nodes are restarted with.
@@ -21,7 +21,7 @@ const TIMEOUTS_MS: [u64; 3] = [200, 400, 1600];
 
 /// Restarts each node that has a `Some` entry with that `cluster-node-timeout`.
 #[derive(Debug)]
-struct Retime(Vec<Option<u64>>);
+struct ChangeTimeouts(Vec<Option<u64>>);
 
 /// The leader is partitioned from its peers while clients still reach it, so that it relies on its
 /// lease. Its clock drifts, and its followers may restart with another timeout.
@@ -32,46 +32,46 @@ struct IsolateLeader {
     leaders: RefCell<Vec<usize>>,
 }
 
-pub fn retime(random: &mut Random, shape: Shape) -> Rc<dyn Fault> {
-    Rc::new(Retime((0..shape.nodes()).map(|_| maybe_timeout(random)).collect()))
+pub fn change_timeouts(random: &mut Random, spec: ClusterSpec) -> Rc<dyn Fault> {
+    Rc::new(ChangeTimeouts((0..spec.nodes()).map(|_| maybe_timeout(random)).collect()))
 }
 
-pub fn isolate_leader(random: &mut Random, _: Shape) -> Rc<dyn Fault> {
-    let drift = either_way(random, DRIFT_MAX) as i32;
+pub fn isolate_leader(random: &mut Random, _: ClusterSpec) -> Rc<dyn Fault> {
+    let drift = signed_offset(random, DRIFT_MAX) as i32;
     let followers_timeout_ms = maybe_timeout(random);
     Rc::new(IsolateLeader { drift, followers_timeout_ms, leaders: RefCell::default() })
 }
 
 fn maybe_timeout(random: &mut Random) -> Option<u64> {
-    random.percent(60).then(|| TIMEOUTS_MS[one_of(random, TIMEOUTS_MS.len())])
+    random.percent(60).then(|| TIMEOUTS_MS[pick_index(random, TIMEOUTS_MS.len())])
 }
 
-impl Fault for Retime {
-    fn strike(&self, stage: &mut Stage) {
+impl Fault for ChangeTimeouts {
+    fn inject(&self, harness: &mut Harness) {
         for (node, timeout_ms) in self.0.iter().enumerate() {
             if let Some(timeout_ms) = timeout_ms {
-                stage.nodes.set_timeout(&mut stage.sim, node, *timeout_ms);
+                harness.nodes.set_timeout(&mut harness.sim, node, *timeout_ms);
             }
         }
     }
 }
 
 impl Fault for IsolateLeader {
-    fn strike(&self, stage: &mut Stage) {
-        let leaders = stage.nodes.leaders();
-        between(stage, &leaders, |sim, one, other| sim.partition(one, other));
-        for node in 0..stage.nodes.names().len() {
+    fn inject(&self, harness: &mut Harness) {
+        let leaders = harness.nodes.leaders();
+        for_each_link(harness, &leaders, |sim, one, other| sim.partition(one, other));
+        for node in 0..harness.nodes.names().len() {
             if leaders.contains(&node) {
-                stage.nodes.set_drift(node, stage.sim.elapsed(), self.drift);
+                harness.nodes.set_drift(node, harness.sim.elapsed(), self.drift);
             } else if let Some(timeout_ms) = self.followers_timeout_ms {
-                stage.nodes.set_timeout(&mut stage.sim, node, timeout_ms);
+                harness.nodes.set_timeout(&mut harness.sim, node, timeout_ms);
             }
         }
         self.leaders.replace(leaders);
     }
 
-    fn end(&self, stage: &mut Stage) {
-        between(stage, &self.leaders.take(), |sim, one, other| sim.repair(one, other));
+    fn heal(&self, harness: &mut Harness) {
+        for_each_link(harness, &self.leaders.take(), |sim, one, other| sim.repair(one, other));
     }
 }
 
@@ -84,32 +84,32 @@ struct Jump {
 
 /// Gives each node's wall clock a different offset, which is not healed.
 #[derive(Debug)]
-struct Apart(Vec<i64>);
+struct Skew(Vec<i64>);
 
-pub fn jump(random: &mut Random, shape: Shape) -> Rc<dyn Fault> {
-    Rc::new(Jump { node: one_of(random, shape.nodes()), by_ms: either_way(random, JUMP_MS) })
+pub fn jump(random: &mut Random, spec: ClusterSpec) -> Rc<dyn Fault> {
+    Rc::new(Jump { node: pick_index(random, spec.nodes()), by_ms: signed_offset(random, JUMP_MAX_MS) })
 }
 
-pub fn apart(random: &mut Random, shape: Shape) -> Rc<dyn Fault> {
-    Rc::new(Apart((0..shape.nodes()).map(|_| either_way(random, APART_MS)).collect()))
+pub fn skew(random: &mut Random, spec: ClusterSpec) -> Rc<dyn Fault> {
+    Rc::new(Skew((0..spec.nodes()).map(|_| signed_offset(random, SKEW_MAX_MS)).collect()))
 }
 
-fn either_way(random: &mut Random, most: u64) -> i64 {
-    random.below(2 * most + 1) as i64 - most as i64
+fn signed_offset(random: &mut Random, max: u64) -> i64 {
+    random.below(2 * max + 1) as i64 - max as i64
 }
 
 impl Fault for Jump {
-    fn strike(&self, stage: &mut Stage) {
-        stage.nodes.set_clock(self.node, self.by_ms);
+    fn inject(&self, harness: &mut Harness) {
+        harness.nodes.set_clock(self.node, self.by_ms);
     }
 
-    fn end(&self, stage: &mut Stage) {
-        stage.nodes.set_clock(self.node, 0);
+    fn heal(&self, harness: &mut Harness) {
+        harness.nodes.set_clock(self.node, 0);
     }
 }
 
-impl Fault for Apart {
-    fn strike(&self, stage: &mut Stage) {
-        (0..).zip(&self.0).for_each(|(node, by_ms)| stage.nodes.set_clock(node, *by_ms));
+impl Fault for Skew {
+    fn inject(&self, harness: &mut Harness) {
+        (0..).zip(&self.0).for_each(|(node, by_ms)| harness.nodes.set_clock(node, *by_ms));
     }
 }

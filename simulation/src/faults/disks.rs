@@ -8,26 +8,26 @@ use std::time::Duration;
 
 use quoris_storage::disk::Fault as DiskFault;
 
-use super::{Fault, one_of, some_of};
+use super::{Fault, pick_index, pick_nodes};
 use crate::random::Random;
-use crate::stage::Stage;
-use crate::theme::Shape;
+use crate::harness::Harness;
+use crate::profile::ClusterSpec;
 
 /// The kind of disk operation that fails.
 #[derive(Clone, Copy, Debug)]
-enum Act {
+enum DiskOperation {
     Write,
     Sync,
     /// Creating, renaming and removing files, and syncing directories.
-    Name,
+    Metadata,
 }
 
 /// The next `count` operations of one kind fail with `error`.
 #[derive(Debug)]
 struct Failing {
     node: usize,
-    act: Act,
-    with: DiskFault,
+    operation: DiskOperation,
+    error: DiskFault,
     count: u32,
 }
 
@@ -44,82 +44,82 @@ struct Slow {
 
 /// Crashes a node, flips a bit in one of its closed files and restarts it.
 #[derive(Debug)]
-struct Changed {
+struct BitFlip {
     node: usize,
     /// Selects the file and the bit.
     seed: u64,
 }
 
-pub fn failing(random: &mut Random, shape: Shape) -> Rc<dyn Fault> {
-    let act = *random.choose(&[Act::Write, Act::Sync, Act::Sync, Act::Name]);
-    let with = *random.choose(&[DiskFault::Io, DiskFault::NoSpace]);
+pub fn failing(random: &mut Random, spec: ClusterSpec) -> Rc<dyn Fault> {
+    let operation = *random.choose(&[DiskOperation::Write, DiskOperation::Sync, DiskOperation::Sync, DiskOperation::Metadata]);
+    let error = *random.choose(&[DiskFault::Io, DiskFault::NoSpace]);
     let count = *random.choose(&[1, 2, u32::MAX]);
-    Rc::new(Failing { node: one_of(random, shape.nodes()), act, with, count })
+    Rc::new(Failing { node: pick_index(random, spec.nodes()), operation, error, count })
 }
 
-pub fn full(random: &mut Random, shape: Shape) -> Rc<dyn Fault> {
-    let count = 1 + random.below(shape.nodes() as u64) as usize;
-    Rc::new(Full(some_of(random, shape.nodes(), count)))
+pub fn full(random: &mut Random, spec: ClusterSpec) -> Rc<dyn Fault> {
+    let count = 1 + random.below(spec.nodes() as u64) as usize;
+    Rc::new(Full(pick_nodes(random, spec.nodes(), count)))
 }
 
-pub fn slow(random: &mut Random, shape: Shape) -> Rc<dyn Fault> {
-    Rc::new(Slow { node: one_of(random, shape.nodes()), sync: random.millis(20, 1500) })
+pub fn slow(random: &mut Random, spec: ClusterSpec) -> Rc<dyn Fault> {
+    Rc::new(Slow { node: pick_index(random, spec.nodes()), sync: random.millis(20, 1500) })
 }
 
-pub fn changed(random: &mut Random, shape: Shape) -> Rc<dyn Fault> {
-    Rc::new(Changed { node: one_of(random, shape.nodes()), seed: random.next_u64() })
+pub fn bit_flip(random: &mut Random, spec: ClusterSpec) -> Rc<dyn Fault> {
+    Rc::new(BitFlip { node: pick_index(random, spec.nodes()), seed: random.next_u64() })
 }
 
 impl Fault for Failing {
-    fn strike(&self, stage: &mut Stage) {
-        let disk = stage.nodes.disk(self.node);
-        match self.act {
-            Act::Write => disk.fail_writes(self.with, self.count),
-            Act::Sync => disk.fail_syncs(self.with, self.count),
-            Act::Name => disk.fail_names(self.with, self.count),
+    fn inject(&self, harness: &mut Harness) {
+        let disk = harness.nodes.disk(self.node);
+        match self.operation {
+            DiskOperation::Write => disk.fail_writes(self.error, self.count),
+            DiskOperation::Sync => disk.fail_syncs(self.error, self.count),
+            DiskOperation::Metadata => disk.fail_names(self.error, self.count),
         }
     }
 
-    fn end(&self, stage: &mut Stage) {
-        stage.nodes.disk(self.node).mend();
-        stage.nodes.restart_all(&mut stage.sim);
+    fn heal(&self, harness: &mut Harness) {
+        harness.nodes.disk(self.node).clear_faults();
+        harness.nodes.restart_all(&mut harness.sim);
     }
 }
 
 impl Fault for Full {
-    fn strike(&self, stage: &mut Stage) {
-        self.0.iter().for_each(|at| stage.nodes.disk(*at).set_full(true));
+    fn inject(&self, harness: &mut Harness) {
+        self.0.iter().for_each(|at| harness.nodes.disk(*at).set_full(true));
     }
 
-    fn end(&self, stage: &mut Stage) {
-        self.0.iter().for_each(|at| stage.nodes.disk(*at).mend());
-        stage.nodes.restart_all(&mut stage.sim);
+    fn heal(&self, harness: &mut Harness) {
+        self.0.iter().for_each(|at| harness.nodes.disk(*at).clear_faults());
+        harness.nodes.restart_all(&mut harness.sim);
     }
 }
 
 impl Fault for Slow {
-    fn strike(&self, stage: &mut Stage) {
-        stage.nodes.set_sync_time(self.node, Some(self.sync));
-        stage.nodes.disk(self.node).set_slow(true);
+    fn inject(&self, harness: &mut Harness) {
+        harness.nodes.set_sync_time(self.node, Some(self.sync));
+        harness.nodes.disk(self.node).set_slow(true);
     }
 
-    fn end(&self, stage: &mut Stage) {
-        stage.nodes.set_sync_time(self.node, None);
-        stage.nodes.disk(self.node).set_slow(false);
+    fn heal(&self, harness: &mut Harness) {
+        harness.nodes.set_sync_time(self.node, None);
+        harness.nodes.disk(self.node).set_slow(false);
     }
 }
 
-impl Fault for Changed {
-    fn strike(&self, stage: &mut Stage) {
-        stage.nodes.crash(&mut stage.sim, self.node);
-        if let Some(place) = stage.nodes.damage(self.node, &mut Random::new(self.seed)) {
-            stage.note(&place);
+impl Fault for BitFlip {
+    fn inject(&self, harness: &mut Harness) {
+        harness.nodes.crash(&mut harness.sim, self.node);
+        if let Some(description) = harness.nodes.corrupt(self.node, &mut Random::new(self.seed)) {
+            harness.log(&description);
         }
-        stage.nodes.restart_all(&mut stage.sim);
+        harness.nodes.restart_all(&mut harness.sim);
     }
 
-    fn end(&self, stage: &mut Stage) {
-        stage.nodes.repair(self.node);
-        stage.nodes.restart_all(&mut stage.sim);
+    fn heal(&self, harness: &mut Harness) {
+        harness.nodes.undo_corruption(self.node);
+        harness.nodes.restart_all(&mut harness.sim);
     }
 }

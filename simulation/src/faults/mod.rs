@@ -6,13 +6,13 @@
 
 pub mod clocks;
 pub mod disks;
-pub mod leaders;
-pub mod links;
-pub mod losses;
-pub mod members;
-pub mod moves;
-pub mod power;
-pub mod releases;
+pub mod leadership;
+pub mod network;
+pub mod file_loss;
+pub mod membership;
+pub mod migrations;
+pub mod crashes;
+pub mod upgrades;
 pub mod snapshots;
 
 use std::fmt::Debug;
@@ -20,52 +20,52 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use crate::random::Random;
-use crate::stage::Stage;
-use crate::theme::{Shape, Theme};
+use crate::harness::Harness;
+use crate::profile::{ClusterSpec, FaultProfile};
 
 /// A fault or operator action applied to the cluster.
 pub trait Fault: Debug {
-    fn strike(&self, stage: &mut Stage);
+    fn inject(&self, harness: &mut Harness);
 
     /// Ends the fault. Instantaneous events keep the default, which does nothing.
-    fn end(&self, _stage: &mut Stage) {}
+    fn heal(&self, _harness: &mut Harness) {}
 }
 
 /// The start or the end of a fault.
 #[derive(Clone, Debug)]
-pub enum Turn {
-    Begin(Rc<dyn Fault>),
-    End(Rc<dyn Fault>),
+pub enum FaultEvent {
+    Inject(Rc<dyn Fault>),
+    Heal(Rc<dyn Fault>),
 }
 
 /// Fault events, each with its delay after the previous one.
-pub type Schedule = Vec<(Duration, Turn)>;
+pub type Schedule = Vec<(Duration, FaultEvent)>;
 
 /// Generates a schedule of `count` lasting faults, with instantaneous events between and during
 /// them.
-pub fn schedule(random: &mut Random, (theme, shape): (Theme, Shape), count: usize) -> Schedule {
+pub fn schedule(random: &mut Random, (profile, spec): (FaultProfile, ClusterSpec), count: usize) -> Schedule {
     let mut schedule = Schedule::new();
     for _ in 0..count {
-        let fault = theme.fault(random, shape);
-        for (pause, turn) in [
-            (random.millis(200, 1400), Turn::Begin(Rc::clone(&fault))),
-            (random.millis(100, 2400), Turn::End(fault)),
+        let fault = profile.random_fault(random, spec);
+        for (pause, event) in [
+            (random.millis(200, 1400), FaultEvent::Inject(Rc::clone(&fault))),
+            (random.millis(100, 2400), FaultEvent::Heal(fault)),
         ] {
             let mut left = pause;
-            for _ in 0..theme.events_per_pause() {
+            for _ in 0..profile.events_per_pause() {
                 if random.percent(40) {
                     left /= 2;
-                    schedule.push((left, Turn::Begin(theme.event(random, shape))));
+                    schedule.push((left, FaultEvent::Inject(profile.random_event(random, spec))));
                 }
             }
-            schedule.push((left, turn));
+            schedule.push((left, event));
         }
     }
     schedule
 }
 
 /// Picks `count` distinct node indexes from `0..nodes`, in ascending order.
-fn some_of(random: &mut Random, nodes: usize, count: usize) -> Vec<usize> {
+fn pick_nodes(random: &mut Random, nodes: usize, count: usize) -> Vec<usize> {
     let mut left: Vec<usize> = (0..nodes).collect();
     while left.len() > count {
         left.remove(random.below(left.len() as u64) as usize);
@@ -73,7 +73,7 @@ fn some_of(random: &mut Random, nodes: usize, count: usize) -> Vec<usize> {
     left
 }
 
-fn one_of(random: &mut Random, nodes: usize) -> usize {
+fn pick_index(random: &mut Random, nodes: usize) -> usize {
     random.below(nodes as u64) as usize
 }
 
@@ -81,32 +81,32 @@ fn one_of(random: &mut Random, nodes: usize) -> usize {
 mod tests {
     use super::*;
 
-    fn told(seed: u64, theme: Theme) -> Vec<String> {
-        let schedule = schedule(&mut Random::new(seed), (theme, theme.shape()), 6);
-        schedule.iter().map(|turn| format!("{turn:?}")).collect()
+    fn describe_schedule(seed: u64, profile: FaultProfile) -> Vec<String> {
+        let schedule = schedule(&mut Random::new(seed), (profile, profile.cluster_spec()), 6);
+        schedule.iter().map(|event| format!("{event:?}")).collect()
     }
 
     #[test]
-    fn a_seed_always_gives_the_same_schedule_and_seeds_differ() {
-        assert_eq!(told(1, Theme::Outages), told(1, Theme::Outages));
-        assert_ne!(told(1, Theme::Outages), told(2, Theme::Outages));
+    fn schedule_is_determined_by_seed() {
+        assert_eq!(describe_schedule(1, FaultProfile::Outages), describe_schedule(1, FaultProfile::Outages));
+        assert_ne!(describe_schedule(1, FaultProfile::Outages), describe_schedule(2, FaultProfile::Outages));
     }
 
     #[test]
-    fn every_kind_of_fault_happens_in_some_run() {
-        let wanted: &[(Theme, &[&str])] = &[
-            (Theme::Outages, &["Crash([0])", "Crash([0, 1])", "Crash([0, 1, 2])", "CrashLeader"]),
-            (Theme::Outages, &["Kill", "Partition", "Delay", "Snapshot", "TransferLeadership"]),
-            (Theme::Storage, &["Write", "Sync", "Metadata", "Full", "Slow", "BitFlip", "NoSpace"]),
-            (Theme::Moves, &["Start", "Cancel", "Pause", "CrashLeader", "TransferLeadership"]),
-            (Theme::Members, &["Add", "Remove", "CrashLeader"]),
-            (Theme::Clocks, &["Jump", "Skew", "ChangeTimeouts", "IsolateLeader"]),
-            (Theme::Upgrades, &["Upgrade", "Start", "CrashLeader"]),
+    fn every_fault_kind_is_scheduled_by_some_seed() {
+        let wanted: &[(FaultProfile, &[&str])] = &[
+            (FaultProfile::Outages, &["Crash([0])", "Crash([0, 1])", "Crash([0, 1, 2])", "CrashLeader"]),
+            (FaultProfile::Outages, &["Kill", "Partition", "Delay", "Snapshot", "TransferLeadership"]),
+            (FaultProfile::Storage, &["Write", "Sync", "Metadata", "Full", "Slow", "BitFlip", "NoSpace"]),
+            (FaultProfile::Moves, &["Start", "Cancel", "Pause", "CrashLeader", "TransferLeadership"]),
+            (FaultProfile::Members, &["Add", "Remove", "CrashLeader"]),
+            (FaultProfile::Clocks, &["Jump", "Skew", "ChangeTimeouts", "IsolateLeader"]),
+            (FaultProfile::Upgrades, &["Upgrade", "Start", "CrashLeader"]),
         ];
-        for (theme, kinds) in wanted {
-            let all: String = (0..40).flat_map(|seed| told(seed, *theme)).collect();
+        for (profile, kinds) in wanted {
+            let all: String = (0..40).flat_map(|seed| describe_schedule(seed, *profile)).collect();
             for kind in *kinds {
-                assert!(all.contains(kind), "{theme:?} has no {kind}");
+                assert!(all.contains(kind), "{profile:?} has no {kind}");
             }
         }
     }

@@ -3,22 +3,22 @@
 
 use std::rc::Rc;
 
-use super::{Fault, some_of};
+use super::{Fault, pick_nodes};
 use crate::random::Random;
-use crate::stage::Stage;
-use crate::theme::Shape;
+use crate::harness::Harness;
+use crate::profile::ClusterSpec;
 
 /// Triggers a snapshot on each of these nodes that is running.
 #[derive(Debug)]
 struct Snapshot(Vec<usize>);
 
-pub fn take(random: &mut Random, shape: Shape) -> Rc<dyn Fault> {
-    let count = 1 + random.below(shape.nodes() as u64) as usize;
-    Rc::new(Snapshot(some_of(random, shape.nodes(), count)))
+pub fn take(random: &mut Random, spec: ClusterSpec) -> Rc<dyn Fault> {
+    let count = 1 + random.below(spec.nodes() as u64) as usize;
+    Rc::new(Snapshot(pick_nodes(random, spec.nodes(), count)))
 }
 
 impl Fault for Snapshot {
-    fn strike(&self, stage: &mut Stage) {
-        self.0.iter().for_each(|at| stage.nodes.snapshot(*at));
+    fn inject(&self, harness: &mut Harness) {
+        self.0.iter().for_each(|at| harness.nodes.snapshot(*at));
     }
 }

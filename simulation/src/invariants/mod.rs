@@ -1,15 +1,15 @@
 //! Invariant checkers: one module per invariant, each citing its source in the literature.
 
-pub mod acknowledged_appends_survive;
-pub mod groups_deliver_to_one;
-pub mod locks_exclude;
-pub mod money_is_conserved;
-pub mod moves_keep_order;
-pub mod one_owner_for_each_slot;
-pub mod queues_deliver_once;
-pub mod registers_are_linearizable;
-pub mod replicas_are_equal;
-pub mod transactions_are_atomic;
+pub mod list_append;
+pub mod consumer_groups;
+pub mod mutual_exclusion;
+pub mod bank;
+pub mod list_moves;
+pub mod slot_ownership;
+pub mod queues;
+pub mod linearizability;
+pub mod replica_equality;
+pub mod atomicity;
 
 use crate::history::Operation;
 
@@ -18,14 +18,14 @@ use crate::history::Operation;
 /// # Errors
 /// Returns a description of the first violation.
 pub fn check(history: &[Operation]) -> Result<(), String> {
-    registers_are_linearizable::check(history)?;
-    acknowledged_appends_survive::check(history)?;
-    transactions_are_atomic::check(history)?;
-    money_is_conserved::check(history)?;
-    locks_exclude::check(history)?;
-    queues_deliver_once::check(history)?;
-    moves_keep_order::check(history)?;
-    groups_deliver_to_one::check(history)
+    linearizability::check(history)?;
+    list_append::check(history)?;
+    atomicity::check(history)?;
+    bank::check(history)?;
+    mutual_exclusion::check(history)?;
+    queues::check(history)?;
+    list_moves::check(history)?;
+    consumer_groups::check(history)
 }
 
 /// Groups the operations by key, sorted by key.

@@ -2,9 +2,9 @@
 
 use quoris_resp::Reply;
 
-use super::{Context, lengths, list, told};
-use crate::client::{Answer, Client};
-use crate::history::{Ask, Told};
+use super::{Context, parse_lengths, parse_list, completion_of};
+use crate::client::{Outcome, Client};
+use crate::history::{Invocation, Completion};
 
 const LISTS: u64 = 3;
 
@@ -18,10 +18,10 @@ pub async fn run(context: &mut Context) {
             read(context, &mut client, &key).await;
         } else {
             sequence += 1;
-            let value = context.value(sequence);
-            let pending = context.call(&key, Ask::Append(value));
-            let answer = client.request(&["RPUSH", &key, &value.to_string()]).await;
-            context.history.returned(&pending, told(answer, lengths));
+            let value = context.unique_value(sequence);
+            let pending = context.call(&key, Invocation::Append(value));
+            let outcome = client.request(&["RPUSH", &key, &value.to_string()]).await;
+            context.history.complete(&pending, completion_of(outcome, parse_lengths));
         }
         context.pause().await;
     }
@@ -36,10 +36,10 @@ pub async fn finish(context: &mut Context) {
 }
 
 async fn read(context: &mut Context, client: &mut Client, key: &str) -> bool {
-    let pending = context.call(key, Ask::ReadLists);
-    let answer = client.request(&["LRANGE", key, "0", "-1"]).await;
-    let is_read = matches!(answer, Answer::Reply(_));
-    let lists = |reply: &Reply| Told::Lists(vec![list(reply)]);
-    context.history.returned(&pending, told(answer, lists));
+    let pending = context.call(key, Invocation::ReadLists);
+    let outcome = client.request(&["LRANGE", key, "0", "-1"]).await;
+    let is_read = matches!(outcome, Outcome::Reply(_));
+    let lists = |reply: &Reply| Completion::Lists(vec![parse_list(reply)]);
+    context.history.complete(&pending, completion_of(outcome, lists));
     is_read
 }

@@ -3,9 +3,9 @@
 
 use quoris_resp::Reply;
 
-use super::{Context, told};
-use crate::client::{Answer, Client};
-use crate::history::{Ask, Told};
+use super::{Context, completion_of};
+use crate::client::{Outcome, Client};
+use crate::history::{Invocation, Completion};
 
 /// The hash tag of all accounts, and their key in the history.
 const BANK: &str = "{bank}";
@@ -45,25 +45,25 @@ async fn transfer(context: &mut Context, client: &mut Client) {
         client.request(&["UNWATCH"]).await;
         return;
     }
-    let pending = context.call(BANK, Ask::Transfer { from, to, amount });
+    let pending = context.call(BANK, Invocation::Transfer { from, to, amount });
     let [left, more] = [left.to_string(), more.to_string()];
-    let answer = client.exec(&[&["SET", &source, &left], &["SET", &target, &more]]).await;
-    let done = |reply: &Reply| if *reply == Reply::Null { Told::Refused } else { Told::Ok };
-    context.history.returned(&pending, told(answer, done));
+    let outcome = client.exec(&[&["SET", &source, &left], &["SET", &target, &more]]).await;
+    let done = |reply: &Reply| if *reply == Reply::Null { Completion::Refused } else { Completion::Ok };
+    context.history.complete(&pending, completion_of(outcome, done));
 }
 
 async fn read(context: &mut Context, client: &mut Client) -> bool {
-    let pending = context.call(BANK, Ask::ReadAccounts);
+    let pending = context.call(BANK, Invocation::ReadAccounts);
     let names: Vec<String> = (0..ACCOUNTS).map(account).collect();
     let gets: Vec<[&str; 2]> = names.iter().map(|name| ["GET", name.as_str()]).collect();
     let gets: Vec<&[&str]> = gets.iter().map(|get| &get[..]).collect();
-    let answer = client.transaction(&gets).await;
-    let is_read = matches!(answer, Answer::Reply(_));
+    let outcome = client.transaction(&gets).await;
+    let is_read = matches!(outcome, Outcome::Reply(_));
     let balances = |reply: &Reply| {
         let replies = reply.as_slice().expect("nothing is watched");
-        Told::Balances(replies.iter().map(balance).collect())
+        Completion::Balances(replies.iter().map(balance).collect())
     };
-    context.history.returned(&pending, told(answer, balances));
+    context.history.complete(&pending, completion_of(outcome, balances));
     is_read
 }
 

@@ -5,8 +5,8 @@ use std::time::Duration;
 use quoris_resp::Reply;
 
 use super::register::value;
-use super::{Context, now_ms, told};
-use crate::history::{Ask, Told};
+use super::{Context, now_ms, completion_of};
+use crate::history::{Invocation, Completion};
 
 /// All clients move to a new register this often, which keeps each history short enough to search.
 const GENERATION_MS: u64 = 400;
@@ -28,20 +28,20 @@ async fn write(context: &mut Context) {
     let mut sequence = 0;
     while !context.stop.get() {
         sequence += 1;
-        let (key, value) = (key(), context.value(sequence));
+        let (key, value) = (key(), context.unique_value(sequence));
         // The TTL is close to the commit latency, so that keys expire while entries replicate.
         let (text, ttl_ms) = (value.to_string(), (5 + context.random.below(40)).to_string());
-        let (ask, words) = match context.random.below(5) {
-            0 => (Ask::Write(value), vec!["SET", &key, &text]),
-            1 | 2 => (Ask::WriteExpiring(value), vec!["SET", &key, &text, "PX", &ttl_ms]),
-            _ => (Ask::Expire, vec!["PEXPIRE", &key, &ttl_ms]),
+        let (invocation, args) = match context.random.below(5) {
+            0 => (Invocation::Write(value), vec!["SET", &key, &text]),
+            1 | 2 => (Invocation::WriteExpiring(value), vec!["SET", &key, &text, "PX", &ttl_ms]),
+            _ => (Invocation::Expire, vec!["PEXPIRE", &key, &ttl_ms]),
         };
-        let pending = context.call(&key, ask);
-        let outcome = told(client.wait(&words, WRITE_TIMEOUT).await, |reply| match reply {
-            Reply::Integer(found) => Told::Found(*found == 1),
-            _ => Told::Ok,
+        let pending = context.call(&key, invocation);
+        let completion = completion_of(client.request_with_timeout(&args, WRITE_TIMEOUT).await, |reply| match reply {
+            Reply::Integer(found) => Completion::Found(*found == 1),
+            _ => Completion::Ok,
         });
-        context.history.returned(&pending, outcome);
+        context.history.complete(&pending, completion);
         context.pause().await;
     }
 }
@@ -50,9 +50,9 @@ async fn read(context: &mut Context) {
     let mut client = context.connect();
     while !context.stop.get() {
         let key = key();
-        let pending = context.call(&key, Ask::Read);
+        let pending = context.call(&key, Invocation::Read);
         let answer = client.request(&["GET", &key]).await;
-        context.history.returned(&pending, told(answer, value));
+        context.history.complete(&pending, completion_of(answer, value));
         context.pause().await;
     }
 }

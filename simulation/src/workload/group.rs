@@ -3,9 +3,9 @@
 
 use quoris_resp::Reply;
 
-use super::{Context, now_ms, number, told};
-use crate::client::{Answer, Client};
-use crate::history::{Ask, Told};
+use super::{Context, now_ms, parse_number, completion_of};
+use crate::client::{Outcome, Client};
+use crate::history::{Invocation, Completion};
 
 const STREAM: &str = "stream:0";
 const GROUP: &str = "group";
@@ -69,30 +69,30 @@ pub async fn finish(context: &mut Context) {
 }
 
 async fn create_group(client: &mut Client) {
-    let words = ["XGROUP", "CREATE", STREAM, GROUP, "0", "MKSTREAM"];
-    while !matches!(client.request(&words).await, Answer::Reply(_)) {}
+    let args = ["XGROUP", "CREATE", STREAM, GROUP, "0", "MKSTREAM"];
+    while !matches!(client.request(&args).await, Outcome::Reply(_)) {}
 }
 
 async fn add(context: &mut Context, client: &mut Client, sequence: u64) {
-    let value = context.value(sequence);
-    let pending = context.call(STREAM, Ask::Append(value));
-    let answer = client.request(&["XADD", STREAM, "*", "value", &value.to_string()]).await;
-    context.history.returned(&pending, told(answer, |_| Told::Ok));
+    let value = context.unique_value(sequence);
+    let pending = context.call(STREAM, Invocation::Append(value));
+    let outcome = client.request(&["XADD", STREAM, "*", "value", &value.to_string()]).await;
+    context.history.complete(&pending, completion_of(outcome, |_| Completion::Ok));
 }
 
 /// Reads new entries with `XREADGROUP`. Returns `None` if the request got no reply.
 async fn read(context: &mut Context, client: &mut Client) -> Option<Vec<Entry>> {
     let consumer = context.client.to_string();
-    let pending = context.call(STREAM, Ask::Deliver { at_ms: now_ms() });
+    let pending = context.call(STREAM, Invocation::Deliver { at_ms: now_ms() });
     let read = ["XREADGROUP", "GROUP", GROUP, &consumer, "COUNT", "3"];
     let wait: &[&str] = if context.random.percent(50) { &["BLOCK", "200"] } else { &[] };
-    let answer = client.request(&[&read[..], wait, &["STREAMS", STREAM, ">"]].concat()).await;
-    let entries = match &answer {
-        Answer::Reply(Reply::Null) => Some(Vec::new()),
-        Answer::Reply(streams) => Some(entries(part(part(streams, 0), 1))),
+    let outcome = client.request(&[&read[..], wait, &["STREAMS", STREAM, ">"]].concat()).await;
+    let entries = match &outcome {
+        Outcome::Reply(Reply::Null) => Some(Vec::new()),
+        Outcome::Reply(streams) => Some(entries(element(element(streams, 0), 1))),
         _ => None,
     };
-    context.history.returned(&pending, delivered(answer, entries.as_deref()));
+    context.history.complete(&pending, delivered(outcome, entries.as_deref()));
     entries
 }
 
@@ -100,69 +100,69 @@ async fn read(context: &mut Context, client: &mut Client) -> Option<Vec<Entry>> 
 /// reply.
 async fn claim(context: &mut Context, client: &mut Client, idle_ms: u64) -> Option<Vec<Entry>> {
     let consumer = context.client.to_string();
-    let pending = context.call(STREAM, Ask::Claim { idle_ms, at_ms: now_ms() });
+    let pending = context.call(STREAM, Invocation::Claim { idle_ms, at_ms: now_ms() });
     let idle = idle_ms.to_string();
-    let words = ["XAUTOCLAIM", STREAM, GROUP, &consumer, &idle, "0", "COUNT", "10"];
-    let answer = client.request(&words).await;
-    let entries = match &answer {
-        Answer::Reply(reply) => Some(entries(part(reply, 1))),
+    let args = ["XAUTOCLAIM", STREAM, GROUP, &consumer, &idle, "0", "COUNT", "10"];
+    let outcome = client.request(&args).await;
+    let entries = match &outcome {
+        Outcome::Reply(reply) => Some(entries(element(reply, 1))),
         _ => None,
     };
-    context.history.returned(&pending, delivered(answer, entries.as_deref()));
+    context.history.complete(&pending, delivered(outcome, entries.as_deref()));
     entries
 }
 
 /// Sends `XACK` and returns whether a reply arrived.
 async fn acknowledge(context: &mut Context, client: &mut Client, entry: &Entry) -> bool {
-    let pending = context.call(STREAM, Ask::Acknowledge(entry.value));
-    let answer = client.request(&["XACK", STREAM, GROUP, &entry.id]).await;
-    let is_known = matches!(answer, Answer::Reply(_));
-    let first = |reply: &Reply| Told::Acknowledged(*reply == Reply::Integer(1));
-    context.history.returned(&pending, told(answer, first));
+    let pending = context.call(STREAM, Invocation::Acknowledge(entry.value));
+    let outcome = client.request(&["XACK", STREAM, GROUP, &entry.id]).await;
+    let is_known = matches!(outcome, Outcome::Reply(_));
+    let first = |reply: &Reply| Completion::Acknowledged(*reply == Reply::Integer(1));
+    context.history.complete(&pending, completion_of(outcome, first));
     is_known
 }
 
 /// Reads the pending entries lists and returns whether a reply arrived.
 async fn read_pending(context: &mut Context, client: &mut Client) -> bool {
-    let pending = context.call(STREAM, Ask::ReadPending);
-    let answer = client.request(&["XINFO", "STREAM", STREAM, "FULL", "COUNT", "0"]).await;
-    let is_read = matches!(answer, Answer::Reply(_));
+    let pending = context.call(STREAM, Invocation::ReadPending);
+    let outcome = client.request(&["XINFO", "STREAM", STREAM, "FULL", "COUNT", "0"]).await;
+    let is_read = matches!(outcome, Outcome::Reply(_));
     let owners = |reply: &Reply| {
-        let group = part(field(reply, "groups"), 0);
+        let group = element(field(reply, "groups"), 0);
         let consumers = field(group, "consumers").as_slice().expect("consumers are a list");
-        Told::Pending { group: ids(group), consumers: consumers.iter().map(ids).collect() }
+        Completion::Pending { group: ids(group), consumers: consumers.iter().map(ids).collect() }
     };
-    context.history.returned(&pending, told(answer, owners));
+    context.history.complete(&pending, completion_of(outcome, owners));
     is_read
 }
 
 /// Returns the IDs of the pending entries of a group or consumer.
 fn ids(owner: &Reply) -> Vec<String> {
     let entries = field(owner, "pending").as_slice().expect("what is pending is a list").iter();
-    entries.map(|entry| part(entry, 0).as_str().expect("an id is a text").to_owned()).collect()
+    entries.map(|entry| element(entry, 0).as_str().expect("an id is a text").to_owned()).collect()
 }
 
 /// Looks up `name` in a flat array of names and values.
 fn field<'a>(reply: &'a Reply, name: &str) -> &'a Reply {
-    let words = reply.as_slice().expect("names and values");
-    let place = words.iter().position(|word| word.as_str() == Some(name));
-    &words[place.expect("the field is present") + 1]
+    let args = reply.as_slice().expect("names and values");
+    let place = args.iter().position(|word| word.as_str() == Some(name));
+    &args[place.expect("the field is present") + 1]
 }
 
 async fn read_all(context: &mut Context, client: &mut Client) -> bool {
-    let pending = context.call(STREAM, Ask::ReadLists);
-    let answer = client.request(&["XRANGE", STREAM, "-", "+"]).await;
-    let is_read = matches!(answer, Answer::Reply(_));
+    let pending = context.call(STREAM, Invocation::ReadLists);
+    let outcome = client.request(&["XRANGE", STREAM, "-", "+"]).await;
+    let is_read = matches!(outcome, Outcome::Reply(_));
     let values =
-        |reply: &Reply| Told::Lists(vec![entries(reply).iter().map(|entry| entry.value).collect()]);
-    context.history.returned(&pending, told(answer, values));
+        |reply: &Reply| Completion::Lists(vec![entries(reply).iter().map(|entry| entry.value).collect()]);
+    context.history.complete(&pending, completion_of(outcome, values));
     is_read
 }
 
-fn delivered(answer: Answer, entries: Option<&[Entry]>) -> Told {
+fn delivered(outcome: Outcome, entries: Option<&[Entry]>) -> Completion {
     let entries = entries.unwrap_or_default();
     let values = entries.iter().map(|entry| entry.value).collect();
-    told(answer, |_| Told::Delivered { values, at_ms: now_ms() })
+    completion_of(outcome, |_| Completion::Delivered { values, at_ms: now_ms() })
 }
 
 /// Parses stream entries of the form `[id, [field, value]]`.
@@ -170,12 +170,12 @@ fn entries(reply: &Reply) -> Vec<Entry> {
     let entries = reply.as_slice().expect("entries come in an array").iter();
     entries
         .map(|entry| Entry {
-            id: part(entry, 0).as_str().expect("an id is a text").to_owned(),
-            value: number(part(part(entry, 1), 1)).expect("only numbers are added"),
+            id: element(entry, 0).as_str().expect("an id is a text").to_owned(),
+            value: parse_number(element(element(entry, 1), 1)).expect("only numbers are added"),
         })
         .collect()
 }
 
-fn part(reply: &Reply, at: usize) -> &Reply {
+fn element(reply: &Reply, at: usize) -> &Reply {
     &reply.as_slice().expect("the reply is an array")[at]
 }

@@ -3,9 +3,9 @@
 
 use quoris_resp::Reply;
 
-use super::{Context, now_ms, told};
-use crate::client::{Answer, Client};
-use crate::history::{Ask, Told};
+use super::{Context, now_ms, completion_of};
+use crate::client::{Outcome, Client};
+use crate::history::{Invocation, Completion};
 
 const LOCKS: u64 = 2;
 /// The TTL of a lock, in milliseconds.
@@ -18,9 +18,9 @@ pub async fn run(context: &mut Context) {
     while !context.stop.get() {
         let lock = format!("lock:{}", context.random.below(LOCKS));
         sequence += 1;
-        let token = context.value(sequence);
+        let token = context.unique_value(sequence);
         if acquire(context, &mut client, &lock, token).await {
-            draw_number(context, &mut client, &lock).await;
+            next_fencing_token(context, &mut client, &lock).await;
             // Sometimes work for longer than the TTL.
             let work = context.random.millis(0, TTL_MS * 5 / 4);
             tokio::time::sleep(work).await;
@@ -32,43 +32,43 @@ pub async fn run(context: &mut Context) {
 
 async fn acquire(context: &mut Context, client: &mut Client, lock: &str, token: u64) -> bool {
     let until_ms = now_ms() + TTL_MS;
-    let pending = context.call(lock, Ask::Acquire { token, until_ms });
+    let pending = context.call(lock, Invocation::Acquire { token, until_ms });
     let (text, ttl) = (token.to_string(), TTL_MS.to_string());
-    let answer = client.request(&["SET", lock, &text, "NX", "PX", &ttl]).await;
+    let outcome = client.request(&["SET", lock, &text, "NX", "PX", &ttl]).await;
     let held = |reply: &Reply| match reply {
-        Reply::Null => Told::Refused,
-        _ => Told::Held { from_ms: now_ms() },
+        Reply::Null => Completion::Refused,
+        _ => Completion::Acquired { from_ms: now_ms() },
     };
-    let told = told(answer, held);
-    let is_held = matches!(told, Told::Held { .. });
-    context.history.returned(&pending, told);
+    let completion = completion_of(outcome, held);
+    let is_held = matches!(completion, Completion::Acquired { .. });
+    context.history.complete(&pending, completion);
     is_held
 }
 
-async fn draw_number(context: &mut Context, client: &mut Client, lock: &str) {
+async fn next_fencing_token(context: &mut Context, client: &mut Client, lock: &str) {
     let fence = format!("{lock}:fence");
-    let pending = context.call(&fence, Ask::Draw);
-    let answer = client.request(&["INCR", &fence]).await;
+    let pending = context.call(&fence, Invocation::NextFencingToken);
+    let outcome = client.request(&["INCR", &fence]).await;
     let number = |reply: &Reply| {
-        Told::Number(reply.as_integer().expect("INCR answers with a number") as u64)
+        Completion::FencingToken(reply.as_integer().expect("INCR answers with a number") as u64)
     };
-    context.history.returned(&pending, told(answer, number));
+    context.history.complete(&pending, completion_of(outcome, number));
 }
 
 /// Releases the lock. The client stops relying on it regardless of the outcome.
 async fn release(context: &mut Context, client: &mut Client, lock: &str, token: u64) {
-    let pending = context.call(lock, Ask::Release { token, at_ms: now_ms() });
+    let pending = context.call(lock, Invocation::Release { token, at_ms: now_ms() });
     let text = token.to_string();
-    let answer = if context.random.percent(50) {
+    let outcome = if context.random.percent(50) {
         release_optimistically(client, lock, &text).await
     } else {
         client.request(&["DELEX", lock, "IFEQ", &text]).await
     };
-    context.history.returned(&pending, told(answer, |_| Told::Ok));
+    context.history.complete(&pending, completion_of(outcome, |_| Completion::Ok));
 }
 
-async fn release_optimistically(client: &mut Client, lock: &str, token: &str) -> Answer {
-    let Some(values) = client.watch(&[lock]).await else { return Answer::Refused };
+async fn release_optimistically(client: &mut Client, lock: &str, token: &str) -> Outcome {
+    let Some(values) = client.watch(&[lock]).await else { return Outcome::Refused };
     if values[0].as_str() == Some(token) {
         client.exec(&[&["DEL", lock]]).await
     } else {

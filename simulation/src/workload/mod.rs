@@ -17,10 +17,10 @@ use std::rc::Rc;
 use clap::ValueEnum;
 use quoris_resp::Reply;
 
-use crate::client::{Answer, Client};
-use crate::history::{Ask, History, Pending, Told};
+use crate::client::{Outcome, Client};
+use crate::history::{Invocation, History, PendingOperation, Completion};
 use crate::random::Random;
-use crate::world::Seeds;
+use crate::nodes::SeedNodes;
 
 /// A pattern of client operations.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -63,13 +63,13 @@ impl Workload {
     ];
 
     /// Picks up to `count` distinct workloads among those that `is_supported` accepts.
-    pub fn draw(
+    pub fn pick_random(
         random: &mut Random,
         count: usize,
-        suits: impl Fn(Workload) -> bool,
+        is_supported: impl Fn(Workload) -> bool,
     ) -> Vec<Workload> {
         let mut left = Workload::ALL.to_vec();
-        left.retain(|workload| suits(*workload));
+        left.retain(|workload| is_supported(*workload));
         while left.len() > count {
             left.remove(random.below(left.len() as u64) as usize);
         }
@@ -115,7 +115,7 @@ pub struct Context {
     /// The unique number of this client.
     pub client: u32,
     /// The nodes that the client may connect to.
-    pub nodes: Seeds,
+    pub nodes: SeedNodes,
     pub history: History,
     pub random: Random,
     /// Set when clients should stop.
@@ -123,17 +123,17 @@ pub struct Context {
     /// The number of clients still running.
     pub running: Rc<Cell<u32>>,
     /// If false, clients retry requests whose outcome is unknown. Used only to test the checkers.
-    pub clients_are_careful: bool,
+    pub clients_retry_safely: bool,
 }
 
 impl Context {
     /// Returns a value that is unique to this client and sequence number.
-    fn value(&self, sequence: u64) -> u64 {
+    fn unique_value(&self, sequence: u64) -> u64 {
         u64::from(self.client) * 1_000_000 + sequence
     }
 
     fn connect(&self) -> Client {
-        Client::new(self.nodes.clone(), self.client as usize, self.clients_are_careful)
+        Client::new(self.nodes.clone(), self.client as usize, self.clients_retry_safely)
     }
 
     /// Clones the context with an independent random generator, for a concurrent task of the same
@@ -142,8 +142,8 @@ impl Context {
         Context { random: self.random.fork(part), ..self.clone() }
     }
 
-    fn call(&self, key: &str, ask: Ask) -> Pending {
-        self.history.call(self.client, key, ask)
+    fn call(&self, key: &str, invocation: Invocation) -> PendingOperation {
+        self.history.call(self.client, key, invocation)
     }
 
     /// Sleeps for a random think time of up to 25 ms.
@@ -159,29 +159,29 @@ fn now_ms() -> u64 {
 }
 
 /// Converts a request outcome into a history completion, using `reply` to interpret a reply.
-fn told(answer: Answer, reply: impl FnOnce(&Reply) -> Told) -> Told {
-    match answer {
-        Answer::Refused => Told::Refused,
-        Answer::Unknown => Told::Unknown,
-        Answer::Reply(answer) => reply(&answer),
+fn completion_of(outcome: Outcome, reply: impl FnOnce(&Reply) -> Completion) -> Completion {
+    match outcome {
+        Outcome::Refused => Completion::Refused,
+        Outcome::Unknown => Completion::Unknown,
+        Outcome::Reply(outcome) => reply(&outcome),
     }
 }
 
 /// Parses the list length or lengths that appends returned.
-fn lengths(reply: &Reply) -> Told {
+fn parse_lengths(reply: &Reply) -> Completion {
     let length = |reply: &Reply| reply.as_integer().expect("a length is a number") as u64;
     match reply {
-        Reply::Array(replies) => Told::Lengths(replies.iter().map(length).collect()),
-        reply => Told::Lengths(vec![length(reply)]),
+        Reply::Array(replies) => Completion::Lengths(replies.iter().map(length).collect()),
+        reply => Completion::Lengths(vec![length(reply)]),
     }
 }
 
-fn list(reply: &Reply) -> Vec<u64> {
+fn parse_list(reply: &Reply) -> Vec<u64> {
     let items = reply.as_slice().expect("a list is an array");
-    items.iter().map(|item| number(item).expect("only numbers are in it")).collect()
+    items.iter().map(|item| parse_number(item).expect("only numbers are in it")).collect()
 }
 
-fn number(reply: &Reply) -> Option<u64> {
+fn parse_number(reply: &Reply) -> Option<u64> {
     reply.as_str().and_then(|text| text.parse().ok())
 }
 
@@ -190,8 +190,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn seeds_mix_the_workloads_and_leave_none_out() {
-        let draw = |seed| Workload::draw(&mut Random::new(seed), 3, |_| true);
+    fn seeds_cover_all_workloads() {
+        let draw = |seed| Workload::pick_random(&mut Random::new(seed), 3, |_| true);
         assert_eq!(draw(1), draw(1));
         let drawn: Vec<Workload> = (1..=30).flat_map(draw).collect();
         assert!(Workload::ALL.iter().all(|workload| drawn.contains(workload)));

@@ -2,8 +2,8 @@
 
 use quoris_resp::Reply;
 
-use super::{Context, number, told};
-use crate::history::{Ask, Told};
+use super::{Context, parse_number, completion_of};
+use crate::history::{Invocation, Completion};
 
 /// The number of shared registers. It is small, so that clients contend.
 const REGISTERS: u64 = 6;
@@ -17,22 +17,22 @@ pub async fn run(context: &mut Context) {
         let key = format!("register:{}:{}", sequence / 12, context.random.below(REGISTERS));
         sequence += 1;
         if context.random.percent(50) {
-            let value = context.value(sequence);
-            let pending = context.call(&key, Ask::Write(value));
-            let answer = client.request(&["SET", &key, &value.to_string()]).await;
-            context.history.returned(&pending, told(answer, |_| Told::Ok));
+            let value = context.unique_value(sequence);
+            let pending = context.call(&key, Invocation::Write(value));
+            let outcome = client.request(&["SET", &key, &value.to_string()]).await;
+            context.history.complete(&pending, completion_of(outcome, |_| Completion::Ok));
         } else {
-            let pending = context.call(&key, Ask::Read);
-            let answer = client.request(&["GET", &key]).await;
-            context.history.returned(&pending, told(answer, value));
+            let pending = context.call(&key, Invocation::Read);
+            let outcome = client.request(&["GET", &key]).await;
+            context.history.complete(&pending, completion_of(outcome, value));
         }
         context.pause().await;
     }
 }
 
-pub(super) fn value(reply: &Reply) -> Told {
+pub(super) fn value(reply: &Reply) -> Completion {
     match reply {
-        Reply::Null => Told::Value(None),
-        reply => Told::Value(Some(number(reply).expect("only numbers are written"))),
+        Reply::Null => Completion::Value(None),
+        reply => Completion::Value(Some(parse_number(reply).expect("only numbers are written"))),
     }
 }

@@ -8,9 +8,9 @@ use std::collections::BTreeSet;
 
 use quoris_resp::Reply;
 
-use super::{Context, lengths, list, told};
-use crate::client::{Answer, Client};
-use crate::history::{Ask, Told};
+use super::{Context, parse_lengths, parse_list, completion_of};
+use crate::client::{Outcome, Client};
+use crate::history::{Invocation, Completion};
 
 const PAIRS: u64 = 2;
 /// Appends to both lists, increments a counter, and stores a random number that must be equal on
@@ -25,7 +25,7 @@ const READ: &str = "local lists = {} \
     return lists";
 
 /// A client that tracks which scripts are cached on the server.
-struct Caller {
+struct ScriptClient {
     client: Client,
     /// The SHA1 digests of `APPEND` and `READ`.
     digests: [String; 2],
@@ -35,7 +35,7 @@ struct Caller {
 
 /// Runs until `context.stop` is set.
 pub async fn run(context: &mut Context) {
-    let mut caller = Caller::new(context).await;
+    let mut caller = ScriptClient::new(context).await;
     let mut sequence = 0;
     while !context.stop.get() {
         let pair = context.random.below(PAIRS);
@@ -51,17 +51,17 @@ pub async fn run(context: &mut Context) {
 
 /// Reads every pair.
 pub async fn finish(context: &mut Context) {
-    let mut caller = Caller::new(context).await;
+    let mut caller = ScriptClient::new(context).await;
     for pair in 0..PAIRS {
         while !read(context, &mut caller, pair).await {}
     }
 }
 
-impl Caller {
-    async fn new(context: &Context) -> Caller {
+impl ScriptClient {
+    async fn new(context: &Context) -> ScriptClient {
         let mut client = context.connect();
         let digests = [load(&mut client, APPEND).await, load(&mut client, READ).await];
-        Caller { client, digests, loaded: BTreeSet::new() }
+        ScriptClient { client, digests, loaded: BTreeSet::new() }
     }
 
     /// Runs a script on a pair of lists, usually by digest if the script is cached.
@@ -70,60 +70,60 @@ impl Caller {
         context: &mut Context,
         (script, pair): (&'static str, u64),
         value: &str,
-    ) -> Answer {
+    ) -> Outcome {
         let digest = &self.digests[usize::from(script == READ)];
         let is_loaded = self.loaded.contains(&(pair, script));
-        let by_name = is_loaded && context.random.percent(80);
-        let may_read = script == READ && context.random.percent(50);
-        let command = match (by_name, may_read) {
+        let by_digest = is_loaded && context.random.percent(80);
+        let read_only = script == READ && context.random.percent(50);
+        let command = match (by_digest, read_only) {
             (true, true) => "EVALSHA_RO",
             (true, false) => "EVALSHA",
             (false, true) => "EVAL_RO",
             (false, false) => "EVAL",
         };
-        let program = if by_name { digest } else { script };
+        let program = if by_digest { digest } else { script };
         let [one, other, counter, dice] = keys(pair);
-        let words = [command, program, "4", &one, &other, &counter, &dice, value];
-        let answer = self.client.request(&words).await;
-        if matches!(&answer, Answer::Reply(Reply::Error(_))) {
+        let args = [command, program, "4", &one, &other, &counter, &dice, value];
+        let outcome = self.client.request(&args).await;
+        if matches!(&outcome, Outcome::Reply(Reply::Error(_))) {
             // NOSCRIPT: the slot migrated to a shard that has not seen the script. Like a client
             // library, send the source next time.
             self.loaded.remove(&(pair, script));
-            return Answer::Refused;
+            return Outcome::Refused;
         }
         // EVAL_RO caches the script on one node only, because it bypasses the log.
-        if matches!(answer, Answer::Reply(_)) && command == "EVAL" {
+        if matches!(outcome, Outcome::Reply(_)) && command == "EVAL" {
             self.loaded.insert((pair, script));
         }
-        answer
+        outcome
     }
 }
 
 /// Sends `SCRIPT LOAD` to any shard and returns the script's digest.
 async fn load(client: &mut Client, script: &str) -> String {
     loop {
-        if let Answer::Reply(digest) = client.request(&["SCRIPT", "LOAD", script]).await {
+        if let Outcome::Reply(digest) = client.request(&["SCRIPT", "LOAD", script]).await {
             return digest.as_str().expect("a digest is a text").to_owned();
         }
     }
 }
 
-async fn append(context: &mut Context, caller: &mut Caller, pair: u64, sequence: u64) {
-    let value = context.value(sequence);
-    let pending = context.call(&name(pair), Ask::Append(value));
-    let answer = caller.call(context, (APPEND, pair), &value.to_string()).await;
-    context.history.returned(&pending, told(answer, lengths));
+async fn append(context: &mut Context, caller: &mut ScriptClient, pair: u64, sequence: u64) {
+    let value = context.unique_value(sequence);
+    let pending = context.call(&name(pair), Invocation::Append(value));
+    let outcome = caller.call(context, (APPEND, pair), &value.to_string()).await;
+    context.history.complete(&pending, completion_of(outcome, parse_lengths));
 }
 
-async fn read(context: &mut Context, caller: &mut Caller, pair: u64) -> bool {
-    let pending = context.call(&name(pair), Ask::ReadLists);
-    let answer = caller.call(context, (READ, pair), "").await;
-    let is_read = matches!(answer, Answer::Reply(_));
+async fn read(context: &mut Context, caller: &mut ScriptClient, pair: u64) -> bool {
+    let pending = context.call(&name(pair), Invocation::ReadLists);
+    let outcome = caller.call(context, (READ, pair), "").await;
+    let is_read = matches!(outcome, Outcome::Reply(_));
     let lists = |reply: &Reply| {
         let replies = reply.as_slice().expect("the script returns a table");
-        Told::Lists(replies.iter().map(list).collect())
+        Completion::Lists(replies.iter().map(parse_list).collect())
     };
-    context.history.returned(&pending, told(answer, lists));
+    context.history.complete(&pending, completion_of(outcome, lists));
     is_read
 }
 

@@ -2,9 +2,9 @@
 
 use quoris_resp::Reply;
 
-use super::{Context, lengths, list, told};
-use crate::client::{Answer, Client};
-use crate::history::{Ask, Told};
+use super::{Context, parse_lengths, parse_list, completion_of};
+use crate::client::{Outcome, Client};
+use crate::history::{Invocation, Completion};
 
 const PAIRS: u64 = 2;
 
@@ -33,25 +33,25 @@ pub async fn finish(context: &mut Context) {
 }
 
 async fn append(context: &mut Context, client: &mut Client, pair: &str, sequence: u64) {
-    let value = context.value(sequence);
+    let value = context.unique_value(sequence);
     let text = value.to_string();
     let [one, other] = keys(pair);
-    let pending = context.call(pair, Ask::Append(value));
-    let answer = client.transaction(&[&["RPUSH", &one, &text], &["RPUSH", &other, &text]]).await;
-    context.history.returned(&pending, told(answer, lengths));
+    let pending = context.call(pair, Invocation::Append(value));
+    let outcome = client.transaction(&[&["RPUSH", &one, &text], &["RPUSH", &other, &text]]).await;
+    context.history.complete(&pending, completion_of(outcome, parse_lengths));
 }
 
 async fn read(context: &mut Context, client: &mut Client, pair: &str) -> bool {
     let [one, other] = keys(pair);
-    let pending = context.call(pair, Ask::ReadLists);
-    let answer =
+    let pending = context.call(pair, Invocation::ReadLists);
+    let outcome =
         client.transaction(&[&["LRANGE", &one, "0", "-1"], &["LRANGE", &other, "0", "-1"]]).await;
-    let is_read = matches!(answer, Answer::Reply(_));
+    let is_read = matches!(outcome, Outcome::Reply(_));
     let lists = |reply: &Reply| {
         let replies = reply.as_slice().expect("nothing is watched");
-        Told::Lists(replies.iter().map(list).collect())
+        Completion::Lists(replies.iter().map(parse_list).collect())
     };
-    context.history.returned(&pending, told(answer, lists));
+    context.history.complete(&pending, completion_of(outcome, lists));
     is_read
 }
 

@@ -2,27 +2,27 @@
 
 use super::Finding;
 use crate::{
-    job::{Job, State},
-    naming::short,
-    table::counted,
+    job::{Job, JobState},
+    naming::short_id,
+    table::pluralize,
     view::slot_count,
 };
 
 /// Reports active jobs that are paused or have restarted. `contact` is the node to name in
 /// suggested commands.
-pub fn judge_jobs(jobs: &[Job], entrance: &str) -> Vec<Finding> {
-    jobs.iter().filter(|job| !job.has_ended()).filter_map(|job| judge(job, entrance)).collect()
+pub fn check_jobs(jobs: &[Job], contact: &str) -> Vec<Finding> {
+    jobs.iter().filter(|job| !job.has_ended()).filter_map(|job| check_job(job, contact)).collect()
 }
 
-fn judge(job: &Job, entrance: &str) -> Option<Finding> {
-    let id = short(&job.id);
-    let name = format!("migration {id} ({})", counted(slot_count(&job.slots) as u64, "slot"));
-    if job.state == State::Paused {
+fn check_job(job: &Job, contact: &str) -> Option<Finding> {
+    let id = short_id(&job.id);
+    let name = format!("migration {id} ({})", pluralize(slot_count(&job.slots) as u64, "slot"));
+    if job.state == JobState::Paused {
         let finding = Finding::advice(
             format!("{name} is paused"),
             "The source shard still serves the slots. Resume or cancel the migration.",
         );
-        return Some(finding.mended_by(format_args!("jobs resume {id} --node {entrance}")));
+        return Some(finding.with_fix(format_args!("jobs resume {id} --node {contact}")));
     }
     (job.attempt > 1).then(|| {
         let reason = match job.last_error.as_str() {
@@ -34,7 +34,7 @@ fn judge(job: &Job, entrance: &str) -> Option<Finding> {
             "The migration continues automatically and no data is lost. If it never finishes, \
              check the shard whose leader keeps changing.",
         )
-        .mended_by(format_args!("jobs watch {id} --node {entrance}"))
+        .with_fix(format_args!("jobs watch {id} --node {contact}"))
     })
 }
 
@@ -44,14 +44,14 @@ mod tests {
     use crate::job::fixture::job;
 
     #[test]
-    fn jobs_that_rest_or_begin_again_are_told_of() {
+    fn paused_and_restarted_jobs_are_reported() {
         let mut jobs =
             [job("a", "x", "y"), job("b", "x", "y"), job("c", "x", "y"), job("d", "x", "y")];
-        jobs[1].state = State::Paused;
+        jobs[1].state = JobState::Paused;
         jobs[2].attempt = 3;
-        (jobs[3].attempt, jobs[3].state) = (2, State::Moved);
+        (jobs[3].attempt, jobs[3].state) = (2, JobState::Moved);
         assert_eq!(
-            texts(&judge_jobs(&jobs, "n:1")),
+            texts(&check_jobs(&jobs, "n:1")),
             [
                 "advice: migration b (100 slots) is paused",
                 "advice: migration c (100 slots) has restarted (attempt 3): a leader changed",

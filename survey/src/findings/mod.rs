@@ -1,7 +1,7 @@
 //! Health checks: pure functions that turn a [`ClusterStatus`] into findings with suggested fixes.
 //! `cluster-cli check` lists the findings and `cluster-cli doctor` explains them.
 
-mod agreement;
+mod consistency;
 mod jobs;
 mod nodes;
 mod raft;
@@ -12,8 +12,8 @@ use std::cmp::Reverse;
 
 use serde::Serialize;
 
-pub use self::jobs::judge_jobs;
-use crate::{health::Group, survey::Survey};
+pub use self::jobs::check_jobs;
+use crate::{health::Group, status::ClusterStatus};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "lowercase")]
@@ -66,27 +66,27 @@ impl Finding {
     }
 
     /// Attaches the `cluster-cli` subcommand that fixes the problem.
-    fn mended_by(mut self, command: impl std::fmt::Display) -> Self {
+    fn with_fix(mut self, command: impl std::fmt::Display) -> Self {
         self.command = Some(format!("cluster-cli {command}"));
         self
     }
 }
 
 /// Returns the highest severity, ignoring advice.
-pub fn worst(findings: &[Finding]) -> Option<Severity> {
+pub fn worst_severity(findings: &[Finding]) -> Option<Severity> {
     let severities = findings.iter().map(|finding| finding.severity);
     severities.max().filter(|severity| *severity > Severity::Advice)
 }
 
 /// Runs all checks except [`check_jobs`] and returns the findings, most severe first.
-pub fn judge(survey: &Survey) -> Vec<Finding> {
+pub fn diagnose(status: &ClusterStatus) -> Vec<Finding> {
     let mut findings = Vec::new();
-    findings.extend(raft::judge(survey));
-    findings.extend(slots::judge(survey));
-    findings.extend(shards::judge(survey));
-    findings.extend(agreement::judge(survey));
-    findings.extend(nodes::judge(survey));
-    if !accepts_changes(survey) {
+    findings.extend(raft::check(status));
+    findings.extend(slots::check(status));
+    findings.extend(shards::check(status));
+    findings.extend(consistency::check(status));
+    findings.extend(nodes::check(status));
+    if !accepts_changes(status) {
         findings.retain(|finding| finding.severity > Severity::Advice || finding.command.is_none());
     }
     sort(&mut findings);
@@ -95,9 +95,9 @@ pub fn judge(survey: &Survey) -> Vec<Finding> {
 
 /// Whether every Raft group can commit. Otherwise commands that move nodes or slots would fail, and must
 /// not be recommended.
-pub fn accepts_changes(survey: &Survey) -> bool {
-    let shards = survey.view.shards.iter().map(|shard| Group::shard(survey, shard));
-    shards.chain([Group::topology(survey)]).all(|group| group.committer().is_some())
+pub fn accepts_changes(status: &ClusterStatus) -> bool {
+    let shards = status.view.shards.iter().map(|shard| Group::shard(status, shard));
+    shards.chain([Group::topology(status)]).all(|group| group.committer().is_some())
 }
 
 /// Sorts findings by descending severity. The sort is stable.
@@ -115,17 +115,17 @@ fn texts(findings: &[Finding]) -> Vec<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::survey::fixture::{survey, whole};
+    use crate::status::fixture::{status_from_view, healthy_view};
 
     #[test]
-    fn nothing_is_wrong_with_a_whole_cluster() {
-        assert_eq!(judge(&survey(whole())), []);
+    fn healthy_cluster_has_no_findings() {
+        assert_eq!(diagnose(&status_from_view(healthy_view())), []);
     }
 
     #[test]
-    fn advice_is_no_illness() {
+    fn advice_does_not_affect_worst_severity() {
         let advice = [Finding::advice(String::new(), "")];
-        assert_eq!(worst(&advice), None);
-        assert_eq!(worst(&[]), None);
+        assert_eq!(worst_severity(&advice), None);
+        assert_eq!(worst_severity(&[]), None);
     }
 }

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use super::Finding;
 use crate::{
     health::{Group, local_problem},
-    naming::letter,
-    survey::Survey,
+    naming::shard_letter,
+    status::ClusterStatus,
     view::{Member, Shard},
 };
 
@@ -19,11 +19,11 @@ const BUS_HINT: &str = "Check that the announced bus ports are open between the 
                         each other node.";
 
 /// Evaluates the shards, the topology group and the bus.
-pub fn judge(survey: &Survey) -> Vec<Finding> {
-    let topology = Group::topology(survey);
+pub fn check(status: &ClusterStatus) -> Vec<Finding> {
+    let topology = Group::topology(status);
     let mut findings = Vec::new();
-    for (place, shard) in survey.view.shards.iter().enumerate() {
-        findings.extend(judge_shard(&format!("shard {}", letter(place)), shard, &topology, survey));
+    for (index, shard) in status.view.shards.iter().enumerate() {
+        findings.extend(check_shard(&format!("shard {}", shard_letter(index)), shard, &topology, status));
     }
     if let Some((_, leader)) = topology.committer() {
         findings.extend(leader.is_reconfiguring.then(|| reconfiguring("the topology group")));
@@ -31,17 +31,17 @@ pub fn judge(survey: &Survey) -> Vec<Finding> {
         let effect = "Shards with a quorum still serve their keys, but nodes, slots, users and \
                       functions cannot be changed.";
         let voters: Vec<&str> = topology.voters().iter().map(String::as_str).collect();
-        findings.push(cannot_commit("the topology group", effect, &topology, &voters, survey));
+        findings.push(cannot_commit("the topology group", effect, &topology, &voters, status));
     }
-    findings.extend(judge_bus(survey));
+    findings.extend(check_bus(status));
     findings
 }
 
-fn judge_shard(name: &str, shard: &Shard, topology: &Group<'_>, survey: &Survey) -> Vec<Finding> {
-    let group = Group::shard(survey, shard);
+fn check_shard(name: &str, shard: &Shard, topology: &Group<'_>, status: &ClusterStatus) -> Vec<Finding> {
+    let group = Group::shard(status, shard);
     let mut findings = Vec::new();
     if let Some((leader, state)) = group.committer() {
-        let health = survey.health(&leader.id).expect("it has reported the commit");
+        let health = status.health(&leader.id).expect("it has reported the commit");
         if let Some(reason) = health.unavailable.as_ref().or(health.rejects_writes.as_ref()) {
             findings.push(Finding::broken(
                 format!("{name} accepts no writes: its leader {} {reason}", leader.address),
@@ -55,10 +55,10 @@ fn judge_shard(name: &str, shard: &Shard, topology: &Group<'_>, survey: &Survey)
             voters.extend(shard.members.iter().map(|member| member.id.as_str()));
         }
         let effect = "Its keys can be neither read nor written.";
-        findings.push(cannot_commit(name, effect, &group, &voters, survey));
+        findings.push(cannot_commit(name, effect, &group, &voters, status));
     }
     let members = shard.members.iter();
-    findings.extend(members.filter_map(|it| judge_member(it, name, &group, topology, survey)));
+    findings.extend(members.filter_map(|it| check_member(it, name, &group, topology, status)));
     findings
 }
 
@@ -68,20 +68,20 @@ fn cannot_commit(
     effect: &str,
     group: &Group<'_>,
     voters: &[&str],
-    survey: &Survey,
+    status: &ClusterStatus,
 ) -> Finding {
-    let is_silent = |id: &&str| survey.report(id).is_none();
-    let silent: Vec<&str> = voters.iter().copied().filter(is_silent).collect();
-    let (size, answering) = (voters.len(), voters.len() - silent.len());
-    let restart = if silent.is_empty() {
+    let is_unreachable = |id: &&str| status.report(id).is_none();
+    let unreachable: Vec<&str> = voters.iter().copied().filter(is_unreachable).collect();
+    let (size, reachable) = (voters.len(), voters.len() - unreachable.len());
+    let restart = if unreachable.is_empty() {
         String::new()
     } else {
-        let nodes = addresses(survey, &silent);
+        let nodes = addresses(status, &unreachable);
         format!("Restart these nodes with their data directories: {nodes}. ")
     };
-    if size > 0 && answering * 2 <= size {
+    if size > 0 && reachable * 2 <= size {
         return Finding::broken(
-            format!("{name} has lost its quorum: {answering} of {size} voters are reachable"),
+            format!("{name} has lost its quorum: {reachable} of {size} voters are reachable"),
             format!(
                 "{effect} {restart}No node can be added, removed or replaced until the quorum is back. \
                  If the directories are lost, keep those that remain, create a new cluster and restore \
@@ -92,11 +92,11 @@ fn cannot_commit(
     let text = match group.leader() {
         None if !group.is_known() => format!("no node of {name} reports its Raft state"),
         None => format!("{name} has no leader"),
-        Some(leader) if survey.health(leader).is_none() => {
-            format!("the leader of {name}, {}, is unreachable", addresses(survey, &[leader]))
+        Some(leader) if status.health(leader).is_none() => {
+            format!("the leader of {name}, {}, is unreachable", addresses(status, &[leader]))
         }
         Some(leader) => {
-            format!("the leader of {name}, {}, cannot commit", addresses(survey, &[leader]))
+            format!("the leader of {name}, {}, cannot commit", addresses(status, &[leader]))
         }
     };
     let advice = "After a failure, an election takes about twice cluster-node-timeout. If this \
@@ -113,16 +113,16 @@ fn reconfiguring(name: &str) -> Finding {
 }
 
 /// The most fundamental problem of one replica, if it has any.
-fn judge_member(
+fn check_member(
     member: &Member,
     shard_name: &str,
     shard: &Group<'_>,
     topology: &Group<'_>,
-    survey: &Survey,
+    status: &ClusterStatus,
 ) -> Option<Finding> {
     let (id, address) = (&member.id, &member.address);
     let name = format!("{address} of {shard_name}");
-    let report = match &survey.answer(id)?.report {
+    let report = match &status.node(id)?.report {
         Ok(report) => report,
         Err(error) => {
             let text = format!("{name} is unreachable");
@@ -137,9 +137,9 @@ fn judge_member(
                 return Some(Finding::degraded(text, format!("{advice} Error: {error}")));
             }
             let advice = "Restart it, or replace it with an empty node if it is permanently lost.";
-            let command = format!("replace-node {address} NEW:PORT --node {}", survey.entrance());
+            let command = format!("replace-node {address} NEW:PORT --node {}", status.contact_address());
             let finding = Finding::degraded(text, format!("{advice} Error: {error}"));
-            return Some(finding.mended_by(command));
+            return Some(finding.with_fix(command));
         }
     };
     let health = match &report.health {
@@ -177,11 +177,11 @@ fn judge_member(
 }
 
 /// Bus connections that fail between running nodes. A node that is down is reported only once, as such.
-fn judge_bus(survey: &Survey) -> Vec<Finding> {
+fn check_bus(status: &ClusterStatus) -> Vec<Finding> {
     let mut sources_by_target: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
-    for member in survey.view.members() {
-        let peers = survey.health(&member.id).into_iter().flat_map(|health| &health.unreachable);
-        for peer in peers.filter(|peer| survey.report(&peer.id).is_some()) {
+    for member in status.view.members() {
+        let peers = status.health(&member.id).into_iter().flat_map(|health| &health.unreachable);
+        for peer in peers.filter(|peer| status.report(&peer.id).is_some()) {
             sources_by_target.entry(&peer.bus).or_default().push(&member.id);
         }
     }
@@ -190,7 +190,7 @@ fn judge_bus(survey: &Survey) -> Vec<Finding> {
         targets_by_sources.entry(sources).or_default().push(target);
     }
     let finding = |(sources, targets): (Vec<&str>, Vec<&str>)| {
-        let (sources, targets) = (addresses(survey, &sources), targets.join(", "));
+        let (sources, targets) = (addresses(status, &sources), targets.join(", "));
         Finding::degraded(
             format!("the cluster bus at {targets} is unreachable from {sources}"),
             format!("Elections and topology changes need connections both ways. {BUS_HINT}"),
@@ -200,8 +200,8 @@ fn judge_bus(survey: &Survey) -> Vec<Finding> {
 }
 
 /// Formats the client addresses of some nodes as an abbreviated list.
-fn addresses(survey: &Survey, ids: &[&str]) -> String {
-    let address = |id: &&str| match survey.answer(id) {
+fn addresses(status: &ClusterStatus, ids: &[&str]) -> String {
+    let address = |id: &&str| match status.node(id) {
         Some(answer) => answer.member.address.to_string(),
         None => format!("the removed node {id}"),
     };
@@ -217,27 +217,27 @@ mod tests {
     use super::{super::texts, *};
     use crate::{
         health::{NodeHealth, UnreachablePeer},
-        survey::fixture::{survey, whole},
+        status::fixture::{status_from_view, healthy_view},
         view::Role,
     };
 
-    fn health(survey: &mut Survey, node: usize) -> &mut NodeHealth {
-        let report = survey.answers[node].report.as_mut().expect("it answered");
+    fn health(status: &mut ClusterStatus, node: usize) -> &mut NodeHealth {
+        let report = status.nodes[node].report.as_mut().expect("it answered");
         report.health.as_mut().expect("it reported its state")
     }
 
     /// The findings after a change to the state of one node. Node 0 leads shard A and the topology.
     fn after(node: usize, change: impl FnOnce(&mut NodeHealth)) -> Vec<String> {
-        let mut survey = survey(whole());
-        change(health(&mut survey, node));
-        texts(&judge(&survey))
+        let mut status = status_from_view(healthy_view());
+        change(health(&mut status, node));
+        texts(&check(&status))
     }
 
     #[test]
     fn a_dead_follower_can_be_replaced() {
-        let mut view = whole();
+        let mut view = healthy_view();
         view.shards[1].members[2].id = "silent".into();
-        let findings = judge(&survey(view));
+        let findings = check(&status_from_view(view));
         assert_eq!(texts(&findings), ["degraded: 127.0.0.1:7005 of shard B is unreachable"]);
         let command = "cluster-cli replace-node 127.0.0.1:7005 NEW:PORT --node 127.0.0.1:7000";
         assert_eq!(findings[0].command.as_deref(), Some(command));
@@ -245,11 +245,11 @@ mod tests {
 
     #[test]
     fn without_a_topology_quorum_no_command_is_recommended() {
-        let mut view = whole();
+        let mut view = healthy_view();
         view.shards[0].members[1].id = "silent 1".into();
         view.shards[0].members[2].id = "silent 2".into();
         view.shards[1].members[2].id = "silent 5".into();
-        let findings = super::super::judge(&survey(view));
+        let findings = super::super::diagnose(&status_from_view(view));
         let lost = "has lost its quorum: 1 of 3 voters are reachable";
         let expected = ["shard A", "the topology group"].map(|it| format!("broken: {it} {lost}"));
         assert_eq!(texts(&findings)[..2], expected);
@@ -263,29 +263,29 @@ mod tests {
         assert_eq!(found, ["broken: the leader of shard B, 127.0.0.1:7003, cannot commit"]);
         let found = after(3, |it| it.rejects_writes = Some("is full".into()));
         assert_eq!(found, ["broken: shard B accepts no writes: its leader 127.0.0.1:7003 is full"]);
-        let mut view = whole();
+        let mut view = healthy_view();
         view.shards[1].members[0].role = Role::Follower;
-        assert_eq!(texts(&judge(&survey(view))), ["broken: shard B has no leader"]);
-        let mut view = whole();
+        assert_eq!(texts(&check(&status_from_view(view))), ["broken: shard B has no leader"]);
+        let mut view = healthy_view();
         view.shards[1].members[0].id = "silent".into();
-        let found = texts(&judge(&survey(view)));
+        let found = texts(&check(&status_from_view(view)));
         assert_eq!(found[0], "broken: the leader of shard B, 127.0.0.1:7003, is unreachable");
     }
 
     #[test]
     fn a_leader_of_an_old_term_is_a_follower_that_does_not_replicate() {
-        let mut survey = survey(whole());
-        let ids: Vec<String> = survey.view.members().map(|member| member.id.clone()).collect();
-        health(&mut survey, 3).shard.probe = None;
-        let successor = &mut health(&mut survey, 4).shard;
+        let mut status = status_from_view(healthy_view());
+        let ids: Vec<String> = status.view.members().map(|member| member.id.clone()).collect();
+        health(&mut status, 3).shard.probe = None;
+        let successor = &mut health(&mut status, 4).shard;
         (successor.term, successor.leader) = (9, Some(ids[4].clone()));
         successor.probe = Some(ids[4..].to_vec());
-        let reports = survey.answers.into_iter().map(|it| (it.member.id, it.report)).collect();
-        let survey = Survey::of(&ids[3], reports);
-        assert_eq!(survey.view.shards[1].leader().map(|it| &it.id), Some(&ids[4]));
+        let reports = status.nodes.into_iter().map(|it| (it.member.id, it.report)).collect();
+        let status = ClusterStatus::from_reports(&ids[3], reports);
+        assert_eq!(status.view.shards[1].leader().map(|it| &it.id), Some(&ids[4]));
         let expected =
             "degraded: 127.0.0.1:7003 of shard B is not replicating the log of its shard";
-        assert_eq!(texts(&judge(&survey)), [expected]);
+        assert_eq!(texts(&check(&status)), [expected]);
     }
 
     #[test]
@@ -301,7 +301,7 @@ mod tests {
     }
 
     #[test]
-    fn a_one_way_partition_is_named() {
+    fn one_way_partition_is_reported() {
         let peer = UnreachablePeer { id: format!("{:040}", 7000), bus: "h:17000".into() };
         let found = after(4, |it| it.unreachable.push(peer));
         assert_eq!(

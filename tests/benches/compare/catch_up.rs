@@ -9,12 +9,12 @@ use anyhow::Result;
 use quoris_tests::cluster::Cluster;
 use quoris_tests::node::Node;
 use quoris_tests::wait;
-use quoris_tests::wire::{ask, info, text};
+use quoris_tests::client::{query, info, text};
 
-use crate::Effort;
+use crate::BenchOptions;
 use crate::load;
 use crate::servers::{Durability, quoris_arguments};
-use crate::steady::{Steady, percentile};
+use crate::steady::{SteadyLoad, percentile};
 
 const VALUE_BYTES: usize = 100;
 /// Each connection writes 1,000 times per second.
@@ -29,8 +29,8 @@ fn fill(address: SocketAddr, keys: u64) -> Result<()> {
                 scope.spawn(move || {
                     load::fill(address, keys / FILLERS, |out, number| {
                         let key = format!("key:{:012}", number * FILLERS + filler);
-                        let words = [b"SET", key.as_bytes(), &[b'x'; VALUE_BYTES]];
-                        quoris_resp::encode_command(out, words.into_iter());
+                        let args = [b"SET", key.as_bytes(), &[b'x'; VALUE_BYTES]];
+                        quoris_resp::encode_command(out, args.into_iter());
                     })
                 })
             })
@@ -40,40 +40,40 @@ fn fill(address: SocketAddr, keys: u64) -> Result<()> {
 }
 
 /// Runs the benchmark and prints its table.
-pub fn run(effort: Effort) -> Result<()> {
-    let keys = if effort.quick { 2_000_000 } else { 20_000_000 };
+pub fn run(options: BenchOptions) -> Result<()> {
+    let keys = if options.quick { 2_000_000 } else { 20_000_000 };
     let mut cluster = Cluster::start(1, 3, &quoris_arguments(Durability::Memory));
     let leader = cluster.leaders()[0];
     let (address, away) = (cluster.nodes[leader].address(), (leader + 1) % 3);
     cluster.nodes[away].kill();
-    let begun = Instant::now();
+    let started = Instant::now();
     fill(address, keys)?;
-    let loaded = begun.elapsed().as_secs_f64();
+    let loaded = started.elapsed().as_secs_f64();
     println!("### A follower that missed {keys} keys of {VALUE_BYTES} bytes\n");
     println!("Loading them through the other two nodes took {loaded:.1} s.\n");
     wait::until("the others have written their snapshots", || {
         let rests = |node: &Node| {
-            ask(node.address(), "INFO persistence")
+            query(node.address(), "INFO persistence")
                 .is_ok_and(|info| text(&info).contains("rdb_bgsave_in_progress:0"))
         };
         let mut others = (0..3).filter(|at| *at != away).map(|at| &cluster.nodes[at]);
         others.all(rests).then_some(())
     });
-    let load = Steady::begin(address, CONNECTIONS, keys);
+    let load = SteadyLoad::start(address, CONNECTIONS, keys);
     thread::sleep(Duration::from_secs(2));
     let quiet = Instant::now();
     thread::sleep(Duration::from_secs(8));
-    let begun = Instant::now();
+    let started = Instant::now();
     cluster.nodes[away].restart();
     wait::until("the follower is equal", || {
         let led: u64 = info(address, "quoris_applied_index")?;
         (info::<u64>(cluster.nodes[away].address(), "quoris_applied_index")? >= led).then_some(())
     });
-    let ended = Instant::now();
-    let samples = load.end()?;
+    let result = Instant::now();
+    let samples = load.finish()?;
     let of = |range, share| percentile(&samples, range, share).as_secs_f64() * 1000.0;
     println!("| caught up after | writes | p50 | p99 | p99.9 | slowest |\n|---|---|---|---|---|---|");
-    for (name, range) in [("before", [quiet, begun]), ("meanwhile", [begun, ended])] {
+    for (name, range) in [("before", [quiet, started]), ("meanwhile", [started, result])] {
         let took = (range[1] - range[0]).as_secs_f64();
         let took = if name == "before" { String::new() } else { format!("{took:.1} s") };
         let cells =

@@ -7,9 +7,9 @@
 use anyhow::Result;
 
 use crate::load::{self, Case, Kind, Load};
-use crate::requests::{Numbered, Word as _, begin, request};
+use crate::requests::{Numbered, Argument as _, begin, request};
 use crate::servers::{self, Durability, Server};
-use crate::{Effort, table};
+use crate::{BenchOptions, table};
 
 /// The number of elements in each large collection.
 const ELEMENTS: u64 = 100_000;
@@ -17,12 +17,12 @@ const ELEMENTS: u64 = 100_000;
 const KEYS: u64 = 1000;
 
 fn member(random: u64) -> Numbered {
-    Numbered { before: "m", number: random % ELEMENTS, digits: 11, behind: "" }
+    Numbered { prefix: "m", number: random % ELEMENTS, digits: 11, suffix: "" }
 }
 
 /// Returns the key of a random small collection. `prefix` ends with a colon.
-fn small(before: &'static str, random: u64) -> Numbered {
-    Numbered { before, number: (random >> 32) % KEYS, digits: 4, behind: "" }
+fn small(prefix: &'static str, random: u64) -> Numbered {
+    Numbered { prefix, number: (random >> 32) % KEYS, digits: 4, suffix: "" }
 }
 
 const READS: &[Case] = &[
@@ -127,8 +127,8 @@ const WRITES: &[Case] = &[
         encode: |out, random| {
             begin(out, 21);
             "MSET".append_to(out);
-            for turn in 0..10 {
-                small("string:", random.rotate_left(6 * turn)).append_to(out);
+            for round in 0..10 {
+                small("string:", random.rotate_left(6 * round)).append_to(out);
                 "value".append_to(out);
             }
         },
@@ -150,8 +150,8 @@ fn place(number: u64) -> (f64, f64) {
 }
 
 /// Runs the benchmark and prints its table.
-pub fn run(effort: Effort) -> Result<()> {
-    table::head("Collections at pipeline 16, 50 connections, `appendfsync no`");
+pub fn run(options: BenchOptions) -> Result<()> {
+    table::header("Collections at pipeline 16, 50 connections, `appendfsync no`");
     servers::pin_load();
     let ours = servers::quoris(Durability::Memory);
     let theirs = servers::redis(Durability::Memory)?;
@@ -160,7 +160,7 @@ pub fn run(effort: Effort) -> Result<()> {
     }
     for case in READS.iter().chain(WRITES) {
         let load = Load {
-            kind: Kind::Of(case),
+            kind: Kind::Custom(case),
             connections: 50,
             pipeline: 16,
             value_bytes: 0,
@@ -168,8 +168,8 @@ pub fn run(effort: Effort) -> Result<()> {
         };
         // Skip commands that this build does not support.
         match load::probe(ours.address, case)?.as_error() {
-            Some(error) => table::gap(case.name, error),
-            None => table::row(case.name, &table::duel(&ours, &theirs, &load, effort)?),
+            Some(error) => table::skipped_row(case.name, error),
+            None => table::row(case.name, &table::compare(&ours, &theirs, &load, options)?),
         }
     }
     servers::unpin_load();
@@ -188,7 +188,7 @@ fn fill(server: &Server) -> Result<()> {
         request!(out, "GEOADD", "geo", x, y, member(n));
     })?;
     let add = |out: &mut Vec<u8>, n: u64| {
-        let id = Numbered { before: "", number: n + 1, digits: 1, behind: "-0" };
+        let id = Numbered { prefix: "", number: n + 1, digits: 1, suffix: "-0" };
         request!(out, "XADD", "stream", id, "field", "value");
     };
     let can_add = load::probe(server.address, &WRITES[WRITES.len() - 1])?.as_error().is_none();

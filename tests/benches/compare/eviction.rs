@@ -7,15 +7,15 @@ use std::thread;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use quoris_tests::wire::{Wire, text};
+use quoris_tests::client::{RespConnection, text};
 
 use crate::load::{self, Case, Kind, Load};
 use crate::requests::{Numbered, request};
 use crate::servers::{self, Durability, Server};
-use crate::{Effort, hits, table};
+use crate::{BenchOptions, hit_rate, table};
 
 /// The memory available for data, on top of what an empty server uses.
-const ROOM_BYTES: u64 = 100 << 20;
+const DATA_BYTES: u64 = 100 << 20;
 /// A 100-byte value.
 const VALUE: &str = "0123456789012345678901234567890123456789012345678901234567890123456789012345678\
      901234567890123456789";
@@ -27,27 +27,27 @@ const SET: Case = Case {
     encode: |out, _| {
         static NEXT: AtomicU64 = AtomicU64::new(0);
         let number = NEXT.fetch_add(1, Relaxed);
-        request!(out, "SET", Numbered { before: "key:", number, digits: 12, behind: "" }, VALUE);
+        request!(out, "SET", Numbered { prefix: "key:", number, digits: 12, suffix: "" }, VALUE);
     },
 };
 
 /// Runs the benchmarks and prints their tables.
-pub fn run(effort: Effort) -> Result<()> {
-    speed(effort)?;
-    hits::run(effort)?;
-    hits::over_failover(effort)
+pub fn run(options: BenchOptions) -> Result<()> {
+    throughput(options)?;
+    hit_rate::run(options)?;
+    hit_rate::over_failover(options)
 }
 
 /// Measures write throughput and peak memory while every write forces an eviction.
-fn speed(effort: Effort) -> Result<()> {
-    table::head("Writes at `maxmemory`, 50 connections, `appendfsync no`");
+fn throughput(options: BenchOptions) -> Result<()> {
+    table::header("Writes at `maxmemory`, 50 connections, `appendfsync no`");
     servers::pin_load();
     let mut peaks = Vec::new();
     for policy in ["allkeys-lru", "allkeys-lfu"] {
         let ours = servers::quoris(Durability::Memory);
         let theirs = servers::redis(Durability::Memory)?;
         let load = |pipeline| Load {
-            kind: Kind::Of(&SET),
+            kind: Kind::Custom(&SET),
             connections: 50,
             pipeline,
             value_bytes: VALUE.len(),
@@ -55,16 +55,16 @@ fn speed(effort: Effort) -> Result<()> {
         };
         let mut limits = Vec::new();
         for server in [&ours, &theirs] {
-            limits.push(limit(server.address, ROOM_BYTES, policy)?);
+            limits.push(set_maxmemory(server.address, DATA_BYTES, policy)?);
             fill(server, &load(16))?;
         }
-        for pipeline in if effort.quick { &[16][..] } else { &[1, 16] } {
-            let figures = table::duel(&ours, &theirs, &load(*pipeline), effort)?;
+        for pipeline in if options.quick { &[16][..] } else { &[1, 16] } {
+            let figures = table::compare(&ours, &theirs, &load(*pipeline), options)?;
             table::row(&format!("SET P{pipeline}, {policy}"), &figures);
         }
-        let turn = Duration::from_millis(effort.turn_ms) * effort.rounds as u32;
+        let round = Duration::from_millis(options.round_ms) * options.rounds as u32;
         for (name, server, limit) in [("Quoris", &ours, limits[0]), ("Redis", &theirs, limits[1])] {
-            let Peak { data, resident } = peak(server, &load(16), turn)?;
+            let Peak { data, resident } = peak(server, &load(16), round)?;
             let share = |bytes: u64| bytes as f64 / limit as f64 * 100.0;
             peaks.push(format!(
                 "| {name}, {policy} | **{:.1} %** | {:.1} % |",
@@ -81,11 +81,11 @@ fn speed(effort: Effort) -> Result<()> {
 
 /// Sets the eviction policy, and `maxmemory` to the current usage plus `room_bytes`. Returns the
 /// limit.
-pub fn limit(address: SocketAddr, room_bytes: u64, policy: &str) -> Result<u64> {
-    let mut wire = Wire::connect(address)?;
-    let bytes = data_bytes(&mut wire)? + room_bytes;
+pub fn set_maxmemory(address: SocketAddr, room_bytes: u64, policy: &str) -> Result<u64> {
+    let mut conn = RespConnection::connect(address)?;
+    let bytes = data_bytes(&mut conn)? + room_bytes;
     for (name, value) in [("maxmemory", bytes.to_string().as_str()), ("maxmemory-policy", policy)] {
-        let answer = text(&wire.call(&["CONFIG", "SET", name, value])?);
+        let answer = text(&conn.call(&["CONFIG", "SET", name, value])?);
         ensure!(answer == "OK", "CONFIG SET {name} {value}: {answer}");
     }
     Ok(bytes)
@@ -93,8 +93,8 @@ pub fn limit(address: SocketAddr, room_bytes: u64, policy: &str) -> Result<u64> 
 
 /// Writes until 100,000 keys have been evicted.
 fn fill(server: &Server, load: &Load) -> Result<()> {
-    let mut wire = Wire::connect(server.address)?;
-    while figure(&mut wire, "stats", "evicted_keys")? < 100_000 {
+    let mut conn = RespConnection::connect(server.address)?;
+    while query_info_field(&mut conn, "stats", "evicted_keys")? < 100_000 {
         load::run(server.address, load, Duration::from_millis(500))?;
     }
     Ok(())
@@ -110,19 +110,19 @@ struct Peak {
 }
 
 /// Samples a server's memory usage every 5 ms under load.
-fn peak(server: &Server, load: &Load, turn: Duration) -> Result<Peak> {
+fn peak(server: &Server, load: &Load, round: Duration) -> Result<Peak> {
     let is_over = AtomicBool::new(false);
     thread::scope(|scope| {
         let watching = scope.spawn(|| -> Result<Peak> {
-            let (mut wire, mut peak) = (Wire::connect(server.address)?, Peak::default());
+            let (mut conn, mut peak) = (RespConnection::connect(server.address)?, Peak::default());
             while !is_over.load(Relaxed) {
-                peak.data = peak.data.max(data_bytes(&mut wire)?);
+                peak.data = peak.data.max(data_bytes(&mut conn)?);
                 peak.resident = peak.resident.max(server.resident_bytes()?);
                 thread::sleep(Duration::from_millis(5));
             }
             Ok(peak)
         });
-        let measured = load::run(server.address, load, turn);
+        let measured = load::run(server.address, load, round);
         is_over.store(true, Relaxed);
         measured?;
         watching.join().expect("no panic")
@@ -130,14 +130,14 @@ fn peak(server: &Server, load: &Load, turn: Duration) -> Result<Peak> {
 }
 
 /// Returns the memory that counts toward `maxmemory`.
-fn data_bytes(wire: &mut Wire) -> Result<u64> {
-    let memory = text(&wire.call(&["INFO", "memory"])?);
+fn data_bytes(conn: &mut RespConnection) -> Result<u64> {
+    let memory = text(&conn.call(&["INFO", "memory"])?);
     let used = field(&memory, "used_memory")?;
     Ok(used.saturating_sub(field(&memory, "mem_not_counted_for_evict")?))
 }
 
-fn figure(wire: &mut Wire, section: &str, name: &str) -> Result<u64> {
-    field(&text(&wire.call(&["INFO", section])?), name)
+fn query_info_field(conn: &mut RespConnection, section: &str, name: &str) -> Result<u64> {
+    field(&text(&conn.call(&["INFO", section])?), name)
 }
 
 fn field(info: &str, name: &str) -> Result<u64> {

@@ -7,18 +7,18 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, bail, ensure};
 use quoris_resp::Reply;
 use quoris_tests::cluster::Cluster;
-use quoris_tests::wire::{ask, text};
+use quoris_tests::client::{query, text};
 
-use crate::Effort;
+use crate::BenchOptions;
 use crate::servers::{Durability, quoris_arguments};
 
 /// Prints the distribution of outages, and fails if an acknowledged write is missing.
-pub fn run(effort: Effort) -> Result<()> {
-    let rounds = if effort.quick { 5 } else { 20 };
+pub fn run(options: BenchOptions) -> Result<()> {
+    let rounds = if options.quick { 5 } else { 20 };
     let mut cluster = Cluster::start(1, 3, &quoris_arguments(Durability::Always));
     let addresses = cluster.addresses();
     let mut writer = Writer { addresses, at: 0, written: 0, refused: 0 };
-    let handed_over: Result<Vec<_>> = (0..rounds).map(|_| hand_over(&mut writer)).collect();
+    let handed_over: Result<Vec<_>> = (0..rounds).map(|_| transfer_leadership(&mut writer)).collect();
     let refused = writer.refused;
     report("`CLUSTER FAILOVER`", handed_over?, &writer)?;
     println!("Writes rejected with an error other than `MOVED`: {refused}\n");
@@ -27,13 +27,13 @@ pub fn run(effort: Effort) -> Result<()> {
 }
 
 /// Runs `CLUSTER FAILOVER` on a follower and returns the longest gap between successful writes.
-fn hand_over(writer: &mut Writer) -> Result<Duration> {
+fn transfer_leadership(writer: &mut Writer) -> Result<Duration> {
     for _ in 0..100 {
         writer.write_until_ok()?;
     }
     let (old, mut longest, mut last) = (writer.at, Duration::ZERO, Instant::now());
-    let heir = writer.addresses[(old + 1) % writer.addresses.len()];
-    let answer = text(&ask(heir, "CLUSTER FAILOVER")?);
+    let successor = writer.addresses[(old + 1) % writer.addresses.len()];
+    let answer = text(&query(successor, "CLUSTER FAILOVER")?);
     ensure!(answer == "OK", "{answer}");
     while writer.at == old {
         writer.write_until_ok()?;
@@ -49,12 +49,12 @@ fn kill(cluster: &mut Cluster, writer: &mut Writer) -> Result<Duration> {
         writer.write_until_ok()?;
     }
     let leader = writer.at;
-    let begun = Instant::now();
+    let started = Instant::now();
     cluster.nodes[leader].kill();
     writer.write_until_ok()?;
-    let outage = begun.elapsed();
+    let outage = started.elapsed();
     cluster.nodes[leader].restart();
-    cluster.wait_until_whole();
+    cluster.wait_until_healthy();
     Ok(outage)
 }
 
@@ -89,7 +89,7 @@ impl Writer {
         let deadline = Instant::now() + Duration::from_secs(30);
         while Instant::now() < deadline {
             let command = format!("SET key:{} {}", self.written, self.written);
-            match ask(self.addresses[self.at], &command) {
+            match query(self.addresses[self.at], &command) {
                 Ok(Reply::Simple(_)) => {
                     self.written += 1;
                     return Ok(());
@@ -114,7 +114,7 @@ impl Writer {
     fn missing(&self) -> Result<u64> {
         let mut missing = 0;
         for key in 0..self.written {
-            let reply = ask(self.addresses[self.at], &format!("GET key:{key}"))?;
+            let reply = query(self.addresses[self.at], &format!("GET key:{key}"))?;
             let value = reply.as_bytes().context("the leader answers reads")?;
             missing += u64::from(value != key.to_string().as_bytes());
         }

@@ -7,9 +7,9 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, bail};
 use mio::net::TcpStream;
 use mio::{Events, Interest, Poll, Token};
-use quoris_tests::wire::Wire;
+use quoris_tests::client::RespConnection;
 
-use crate::load::Measured;
+use crate::load::Measurement;
 
 pub const SUBSCRIBERS: usize = 100;
 /// The number of messages per pipeline.
@@ -19,41 +19,41 @@ const MESSAGE: &[u8] = b"*3\r\n$7\r\nmessage\r\n$4\r\nnews\r\n$16\r\n0123456789a
 
 /// Publishes for one round. Each pipeline is sent after all subscribers have received the previous
 /// one.
-pub fn run(address: SocketAddr, turn: Duration) -> Result<Measured> {
-    let mut crowd = Crowd::subscribe(address)?;
-    let mut publisher = Wire::connect(address)?;
-    let warm_up = turn / 5;
+pub fn run(address: SocketAddr, round: Duration) -> Result<Measurement> {
+    let mut subscribers = Subscribers::subscribe(address)?;
+    let mut publisher = RespConnection::connect(address)?;
+    let warm_up = round / 5;
     let (mut start, mut is_warm, mut latencies_us) = (Instant::now(), false, Vec::new());
     loop {
-        let begun = Instant::now();
+        let started = Instant::now();
         publisher.send(&PUBLISH.repeat(PIPELINE))?;
-        crowd.hear()?;
+        subscribers.receive_pipeline()?;
         for _ in 0..PIPELINE {
             let heard = publisher.reply()?.as_integer();
             if heard != Some(SUBSCRIBERS as i64) {
                 bail!("unexpected subscriber count: {heard:?}");
             }
         }
-        latencies_us.push(begun.elapsed().as_micros() as u32);
+        latencies_us.push(started.elapsed().as_micros() as u32);
         if !is_warm && start.elapsed() >= warm_up {
             (start, is_warm) = (Instant::now(), true);
             latencies_us.clear();
-        } else if is_warm && start.elapsed() >= turn {
+        } else if is_warm && start.elapsed() >= round {
             let requests = (latencies_us.len() * PIPELINE) as u64;
-            return Ok(Measured::new(requests, start.elapsed(), &mut latencies_us));
+            return Ok(Measurement::new(requests, start.elapsed(), &mut latencies_us));
         }
     }
 }
 
-struct Crowd {
+struct Subscribers {
     poll: Poll,
     events: Events,
     members: Vec<TcpStream>,
     buffer: Vec<u8>,
 }
 
-impl Crowd {
-    fn subscribe(address: SocketAddr) -> Result<Crowd> {
+impl Subscribers {
+    fn subscribe(address: SocketAddr) -> Result<Subscribers> {
         let poll = Poll::new()?;
         let mut members = Vec::new();
         for token in 0..SUBSCRIBERS {
@@ -67,11 +67,11 @@ impl Crowd {
             members.push(stream);
         }
         let (events, buffer) = (Events::with_capacity(SUBSCRIBERS), vec![0; 16 * 1024]);
-        Ok(Crowd { poll, events, members, buffer })
+        Ok(Subscribers { poll, events, members, buffer })
     }
 
     /// Waits until every subscriber has received one pipeline of messages.
-    fn hear(&mut self) -> Result<()> {
+    fn receive_pipeline(&mut self) -> Result<()> {
         let mut missing = SUBSCRIBERS * PIPELINE * MESSAGE.len();
         while missing > 0 {
             self.poll.poll(&mut self.events, Some(Duration::from_secs(5)))?;

@@ -4,7 +4,7 @@ use std::io::{Read, Write};
 use std::net::TcpStream;
 
 use anyhow::{Context, Result, ensure};
-use quoris_tests::wire::Wire;
+use quoris_tests::client::RespConnection;
 
 use crate::servers::{self, Durability, Server};
 
@@ -15,22 +15,22 @@ const CONNECTIONS: usize = 10_000;
 struct Case {
     name: &'static str,
     /// Returns the request for the connection with the given number.
-    says: fn(usize) -> String,
+    request: fn(usize) -> String,
     /// Returns the length of the reply in bytes, or 0 if the request blocks.
-    answer: fn(usize) -> usize,
+    reply_len: fn(usize) -> usize,
 }
 
 const CASES: [Case; 3] = [
-    Case { name: "plain", says: |_| "PING\r\n".into(), answer: |_| "+PONG\r\n".len() },
+    Case { name: "plain", request: |_| "PING\r\n".into(), reply_len: |_| "+PONG\r\n".len() },
     Case {
         name: "subscribed to a channel of its own",
-        says: |number| format!("SUBSCRIBE channel:{number:05}\r\n"),
-        answer: |_| "*3\r\n$9\r\nsubscribe\r\n$13\r\nchannel:00000\r\n:1\r\n".len(),
+        request: |number| format!("SUBSCRIBE channel:{number:05}\r\n"),
+        reply_len: |_| "*3\r\n$9\r\nsubscribe\r\n$13\r\nchannel:00000\r\n:1\r\n".len(),
     },
     Case {
         name: "waiting in BLPOP for a key of its own",
-        says: |number| format!("BLPOP queue:{number:05} 0\r\n"),
-        answer: |_| 0,
+        request: |number| format!("BLPOP queue:{number:05} 0\r\n"),
+        reply_len: |_| 0,
     },
 ];
 
@@ -48,14 +48,14 @@ pub fn run() -> Result<()> {
 }
 
 fn per_connection(server: &Server, case: &Case) -> Result<f64> {
-    let mut asking = Wire::connect(server.address)?;
+    let mut asking = RespConnection::connect(server.address)?;
     asking.call(&["CONFIG", "SET", "maxclients", "12000"])?;
     let before = server.resident_bytes()?;
     let mut idle = Vec::new();
     for number in 0..CONNECTIONS {
         let mut stream = TcpStream::connect(server.address).context("connect: see ulimit -n")?;
-        stream.write_all((case.says)(number).as_bytes())?;
-        stream.read_exact(&mut vec![0; (case.answer)(number)]).context("no answer")?;
+        stream.write_all((case.request)(number).as_bytes())?;
+        stream.read_exact(&mut vec![0; (case.reply_len)(number)]).context("no answer")?;
         idle.push(stream);
     }
     // Redis shrinks buffers that have been idle for two seconds.

@@ -22,7 +22,7 @@ pub enum Kind {
     /// `SET key value`.
     Set,
     /// A custom command.
-    Of(&'static Case),
+    Custom(&'static Case),
 }
 
 /// A benchmark command that is generated from a random number.
@@ -57,7 +57,7 @@ pub struct Load {
 
 /// The result of one round.
 #[derive(Clone, Copy, Debug)]
-pub struct Measured {
+pub struct Measurement {
     /// The number of completed requests.
     pub requests: u64,
     pub elapsed: Duration,
@@ -67,7 +67,7 @@ pub struct Measured {
     pub p99: Duration,
 }
 
-impl Measured {
+impl Measurement {
     /// Computes the percentiles from per-pipeline latencies.
     pub fn new(requests: u64, elapsed: Duration, latencies_us: &mut [u32]) -> Self {
         latencies_us.sort_unstable();
@@ -75,7 +75,7 @@ impl Measured {
             let index = (latencies_us.len() as f64 * share) as usize;
             Duration::from_micros(u64::from(latencies_us.get(index).copied().unwrap_or(0)))
         };
-        Measured { requests, elapsed, p50: at(0.5), p99: at(0.99) }
+        Measurement { requests, elapsed, p50: at(0.5), p99: at(0.99) }
     }
 
     /// Requests per second.
@@ -107,7 +107,7 @@ pub fn fill(
     mut encode: impl FnMut(&mut Vec<u8>, u64),
 ) -> Result<()> {
     let mut stream = std::net::TcpStream::connect(address)?;
-    let (mut received, mut piece) = (Vec::new(), vec![0; 64 * 1024]);
+    let (mut received, mut chunk) = (Vec::new(), vec![0; 64 * 1024]);
     for first in (0..count).step_by(512) {
         let mut out = Vec::new();
         let last = (first + 512).min(count);
@@ -115,8 +115,8 @@ pub fn fill(
         stream.write_all(&out)?;
         let mut missing = last - first;
         while missing > 0 {
-            let read = stream.read(&mut piece)?;
-            received.extend_from_slice(&piece[..read]);
+            let read = stream.read(&mut chunk)?;
+            received.extend_from_slice(&chunk[..read]);
             while let Some((reply, length)) = Reply::parse(&received)? {
                 if let Some(error) = reply.as_error() {
                     bail!("filling: {error}");
@@ -138,10 +138,10 @@ pub fn probe(address: SocketAddr, case: &Case) -> Result<Reply> {
     let mut out = Vec::new();
     (case.encode)(&mut out, 0);
     stream.write_all(&out)?;
-    let (mut received, mut piece) = (Vec::new(), vec![0; 64 * 1024]);
+    let (mut received, mut chunk) = (Vec::new(), vec![0; 64 * 1024]);
     loop {
-        let read = stream.read(&mut piece)?;
-        received.extend_from_slice(&piece[..read]);
+        let read = stream.read(&mut chunk)?;
+        received.extend_from_slice(&chunk[..read]);
         match Reply::parse(&received)? {
             Some((reply, _)) => return Ok(reply),
             None if read == 0 => bail!("the server closed the connection"),
@@ -151,7 +151,7 @@ pub fn probe(address: SocketAddr, case: &Case) -> Result<Reply> {
 }
 
 /// Runs `load` for one round, after a warm-up of a fifth of its length.
-pub fn run(address: SocketAddr, load: &Load, turn: Duration) -> Result<Measured> {
+pub fn run(address: SocketAddr, load: &Load, round: Duration) -> Result<Measurement> {
     let mut poll = Poll::new()?;
     let mut connections = Vec::new();
     for token in 0..load.connections {
@@ -161,14 +161,14 @@ pub fn run(address: SocketAddr, load: &Load, turn: Duration) -> Result<Measured>
         let mut stream = TcpStream::from_std(blocking);
         let interest = Interest::READABLE | Interest::WRITABLE;
         poll.registry().register(&mut stream, Token(token), interest)?;
-        let begun = Instant::now();
-        connections.push(Connection { stream, out: Vec::new(), sent: 0, missing: 0, begun });
+        let started = Instant::now();
+        connections.push(Connection { stream, out: Vec::new(), sent: 0, missing: 0, begun: started });
     }
     let mut generator = Generator::new(load);
     for connection in &mut connections {
         generator.begin(connection)?;
     }
-    generator.drive(&mut poll, &mut connections, turn)
+    generator.drive(&mut poll, &mut connections, round)
 }
 
 struct Generator {
@@ -186,7 +186,7 @@ impl Generator {
         let reply_lines = match load.kind {
             Kind::Set => 1,
             Kind::Get => 2,
-            Kind::Of(case) => case.reply_lines,
+            Kind::Custom(case) => case.reply_lines,
         };
         Generator {
             load: *load,
@@ -202,9 +202,9 @@ impl Generator {
         &mut self,
         poll: &mut Poll,
         connections: &mut [Connection],
-        turn: Duration,
-    ) -> Result<Measured> {
-        let warm_up = turn / 5;
+        round: Duration,
+    ) -> Result<Measurement> {
+        let warm_up = round / 5;
         let mut events = Events::with_capacity(1024);
         let mut start = Instant::now();
         let (mut warm, mut requests) = (false, 0u64);
@@ -215,21 +215,21 @@ impl Generator {
             }
             for event in &events {
                 let connection = &mut connections[event.token().0];
-                requests += self.turn_of(connection)?;
+                requests += self.poll_connection(connection)?;
             }
             if !warm && start.elapsed() >= warm_up {
                 warm = true;
                 requests = 0;
                 self.latencies_us.clear();
                 start = Instant::now();
-            } else if warm && start.elapsed() >= turn {
-                return Ok(Measured::new(requests, start.elapsed(), &mut self.latencies_us));
+            } else if warm && start.elapsed() >= round {
+                return Ok(Measurement::new(requests, start.elapsed(), &mut self.latencies_us));
             }
         }
     }
 
     /// Performs the pending I/O of a connection and returns the number of completed requests.
-    fn turn_of(&mut self, connection: &mut Connection) -> Result<u64> {
+    fn poll_connection(&mut self, connection: &mut Connection) -> Result<u64> {
         flush(connection)?;
         let mut answered = 0;
         loop {
@@ -265,7 +265,7 @@ impl Generator {
             self.random ^= self.random >> 7;
             self.random ^= self.random << 17;
             let number = match self.load.kind {
-                Kind::Of(_) => self.random,
+                Kind::Custom(_) => self.random,
                 Kind::Get | Kind::Set => self.random % self.load.keys,
             };
             encode(&mut connection.out, self.load.kind, number, &self.value);
@@ -296,7 +296,7 @@ fn flush(connection: &mut Connection) -> Result<()> {
 
 fn encode(out: &mut Vec<u8>, kind: Kind, key: u64, value: &[u8]) {
     let _ = match kind {
-        Kind::Of(case) => {
+        Kind::Custom(case) => {
             (case.encode)(out, key);
             Ok(())
         }

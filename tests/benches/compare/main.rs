@@ -34,13 +34,13 @@ mod eviction;
 mod failover;
 mod fan_out;
 mod features;
-mod hand_over;
-mod hits;
+mod blocking_latency;
+mod hit_rate;
 mod idle;
 mod load;
 mod memory;
 mod messages;
-mod moves;
+mod migration;
 mod replicated;
 mod requests;
 mod scale;
@@ -55,49 +55,49 @@ use anyhow::{Result, bail};
 
 /// The duration and coverage of a benchmark run.
 #[derive(Clone, Copy, Debug)]
-pub struct Effort {
+pub struct BenchOptions {
     /// The number of rounds per server and case.
     pub rounds: usize,
     /// The length of a round in milliseconds.
-    pub turn_ms: u64,
+    pub round_ms: u64,
     /// Skips the larger cases.
     pub quick: bool,
 }
 
 fn main() -> Result<()> {
-    let mut parts = Vec::new();
-    let mut effort = Effort { rounds: 5, turn_ms: 1500, quick: false };
+    let mut suites = Vec::new();
+    let mut options = BenchOptions { rounds: 5, round_ms: 1500, quick: false };
     for argument in std::env::args().skip(1) {
         match argument.as_str() {
-            "--quick" => effort = Effort { rounds: 3, turn_ms: 700, quick: true },
+            "--quick" => options = BenchOptions { rounds: 3, round_ms: 700, quick: true },
             // Cargo passes this flag to every benchmark.
             "--bench" => {}
-            part if !part.starts_with('-') => parts.push(part.to_owned()),
+            suite if !suite.starts_with('-') => suites.push(suite.to_owned()),
             other => bail!("unknown option {other}"),
         }
     }
-    if parts.is_empty() {
+    if suites.is_empty() {
         let all = "single collections messages idle replicated memory eviction snapshots catch-up \
                    moves failover features sustained scale";
-        parts = all.split_whitespace().map(str::to_owned).collect();
+        suites = all.split_whitespace().map(str::to_owned).collect();
     }
-    println!("Machine: {}\nBaseline: {}\n", servers::machine(), servers::peer()?);
-    for part in parts {
-        match part.as_str() {
-            "single" => single::run(effort)?,
-            "collections" => collections::run(effort)?,
-            "messages" => messages::run(effort)?,
+    println!("Machine: {}\nBaseline: {}\n", servers::machine(), servers::baseline_version()?);
+    for suite in suites {
+        match suite.as_str() {
+            "single" => single::run(options)?,
+            "collections" => collections::run(options)?,
+            "messages" => messages::run(options)?,
             "idle" => idle::run()?,
-            "replicated" => replicated::run(effort)?,
-            "memory" => memory::run(effort)?,
-            "eviction" => eviction::run(effort)?,
-            "snapshots" => snapshots::run(effort)?,
-            "catch-up" => catch_up::run(effort)?,
-            "moves" => moves::run(effort)?,
-            "failover" => failover::run(effort)?,
-            "features" => features::run(effort)?,
+            "replicated" => replicated::run(options)?,
+            "memory" => memory::run(options)?,
+            "eviction" => eviction::run(options)?,
+            "snapshots" => snapshots::run(options)?,
+            "catch-up" => catch_up::run(options)?,
+            "moves" => migration::run(options)?,
+            "failover" => failover::run(options)?,
+            "features" => features::run(options)?,
             "scale" => scale::run()?,
-            "sustained" => single::sustained(effort)?,
+            "sustained" => single::sustained(options)?,
             other => bail!("unknown benchmark suite {other}"),
         }
     }

@@ -6,7 +6,7 @@
 
 use anyhow::Result;
 
-use crate::Effort;
+use crate::BenchOptions;
 use crate::load;
 use crate::servers::{self, Durability, Server};
 
@@ -18,69 +18,69 @@ struct Case {
     /// The number of requests before the first measurement. Each adds one counted element.
     requests: u64,
     /// Returns the arguments of the request with the given number.
-    words: fn(u64) -> Vec<String>,
+    args: fn(u64) -> Vec<String>,
 }
 
-fn words<const N: usize>(words: [&dyn ToString; N]) -> Vec<String> {
-    words.iter().map(|word| word.to_string()).collect()
+fn to_args<const N: usize>(argv: [&dyn ToString; N]) -> Vec<String> {
+    argv.iter().map(|word| word.to_string()).collect()
 }
 
 const PLAIN: Case = Case {
     name: "a key of 16 bytes with a value of 32",
     requests: KEYS,
-    words: |n| words([&"SET", &format!("key:{n:012}"), &"x".repeat(32)]),
+    args: |n| to_args([&"SET", &format!("key:{n:012}"), &"x".repeat(32)]),
 };
 
 const CASES: &[Case] = &[
     Case {
         name: "a key of 16 bytes with a value of 32 and a TTL",
         requests: KEYS,
-        words: |n| words([&"SET", &format!("key:{n:012}"), &"x".repeat(32), &"EX", &100_000]),
+        args: |n| to_args([&"SET", &format!("key:{n:012}"), &"x".repeat(32), &"EX", &100_000]),
     },
     Case {
         name: "a member of a sorted set of 1 M",
         requests: KEYS,
-        words: |n| words([&"ZADD", &"zset", &n, &format!("member:{n:09}")]),
+        args: |n| to_args([&"ZADD", &"zset", &n, &format!("member:{n:09}")]),
     },
     Case {
         name: "a field of a hash of 1 M",
         requests: KEYS,
-        words: |n| words([&"HSET", &"hash", &format!("field:{n:010}"), &format!("value:{n:010}")]),
+        args: |n| to_args([&"HSET", &"hash", &format!("field:{n:010}"), &format!("value:{n:010}")]),
     },
     Case {
         name: "a member of a set of 1 M",
         requests: KEYS,
-        words: |n| words([&"SADD", &"set", &format!("member:{n:09}")]),
+        args: |n| to_args([&"SADD", &"set", &format!("member:{n:09}")]),
     },
     Case {
         name: "an element of a list of 1 M",
         requests: KEYS,
-        words: |n| words([&"RPUSH", &"list", &format!("element:{n:08}")]),
+        args: |n| to_args([&"RPUSH", &"list", &format!("element:{n:08}")]),
     },
     Case {
         name: "an entry of a stream of 1 M",
         requests: KEYS,
-        words: |n| words([&"XADD", &"stream", &format!("{}-0", n + 1), &"field", &n]),
+        args: |n| to_args([&"XADD", &"stream", &format!("{}-0", n + 1), &"field", &n]),
     },
     Case {
         name: "a hash of 10 fields, of 100 k",
         requests: 100_000,
-        words: |n| {
-            let mut words = words([&"HSET", &format!("hash:{n:011}")]);
+        args: |n| {
+            let mut argv = to_args([&"HSET", &format!("hash:{n:011}")]);
             for field in 0..10 {
-                words.extend([format!("field{field}"), format!("value:{n:06}")]);
+                argv.extend([format!("field{field}"), format!("value:{n:06}")]);
             }
-            words
+            argv
         },
     },
 ];
 
 /// Runs the benchmark and prints its table.
-pub fn run(effort: Effort) -> Result<()> {
+pub fn run(options: BenchOptions) -> Result<()> {
     println!("### Memory: growth of the resident set from 1 M to 2 M\n");
     println!("| bytes for | Quoris | Redis | ratio |\n|---|---|---|---|");
     row(&PLAIN)?;
-    if !effort.quick {
+    if !options.quick {
         CASES.iter().try_for_each(row)?;
     }
     println!();
@@ -89,8 +89,8 @@ pub fn run(effort: Effort) -> Result<()> {
 
 fn row(case: &Case) -> Result<()> {
     let name = case.name;
-    let ours = bytes_for_one(&servers::quoris(Durability::Memory), case);
-    let theirs = bytes_for_one(&servers::redis(Durability::Memory)?, case)?;
+    let ours = bytes_per_element(&servers::quoris(Durability::Memory), case);
+    let theirs = bytes_per_element(&servers::redis(Durability::Memory)?, case)?;
     match ours {
         Ok(ours) => println!("| {name} | {ours:.1} | {theirs:.1} | **{:.2}×** |", ours / theirs),
         // Skip commands that this build does not support.
@@ -99,7 +99,7 @@ fn row(case: &Case) -> Result<()> {
     Ok(())
 }
 
-fn bytes_for_one(server: &Server, case: &Case) -> Result<f64> {
+fn bytes_per_element(server: &Server, case: &Case) -> Result<f64> {
     fill(server, case, 0)?;
     let before = server.resident_bytes()?;
     fill(server, case, case.requests)?;
@@ -110,7 +110,7 @@ fn bytes_for_one(server: &Server, case: &Case) -> Result<f64> {
 /// Sends `case.requests` requests, numbered from `first`.
 fn fill(server: &Server, case: &Case, first: u64) -> Result<()> {
     load::fill(server.address, case.requests, |out, n| {
-        let words = (case.words)(first + n);
-        quoris_resp::encode_command(out, words.iter().map(String::as_bytes));
+        let argv = (case.args)(first + n);
+        quoris_resp::encode_command(out, argv.iter().map(String::as_bytes));
     })
 }

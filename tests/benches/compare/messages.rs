@@ -7,7 +7,7 @@ use anyhow::{Result, ensure};
 
 use crate::load::{self, Case, Kind, Load};
 use crate::servers::{self, Durability, Server};
-use crate::{Effort, fan_out, hand_over, table};
+use crate::{BenchOptions, fan_out, blocking_latency, table};
 
 /// The number of keys that the scripts and transactions use.
 const KEYS: u64 = 100_000;
@@ -30,8 +30,8 @@ const SESSION: &str = "redis.call('SET', KEYS[1], ARGV[1]) \
     return redis.call('INCR', KEYS[6])";
 const SESSION_DIGEST: &str = "bd057cc542adb4bb496c804318f98e12eec53647";
 
-fn request(out: &mut Vec<u8>, words: &[&str]) {
-    quoris_resp::encode_command(out, words.iter().map(|word| word.as_bytes()));
+fn request(out: &mut Vec<u8>, args: &[&str]) {
+    quoris_resp::encode_command(out, args.iter().map(|word| word.as_bytes()));
 }
 
 fn lock(random: u64) -> String {
@@ -63,11 +63,11 @@ const CASES: &[Case] = &[
             let user = random % 1000;
             let key = |name: &str| format!("{{u{user:04}}}:{name}");
             let keys = ["token", "user", "recent", "days", "top", "count"].map(key);
-            let mut words = vec!["EVALSHA", SESSION_DIGEST, "6"];
-            words.extend(keys.iter().map(String::as_str));
+            let mut args = vec!["EVALSHA", SESSION_DIGEST, "6"];
+            args.extend(keys.iter().map(String::as_str));
             let (token, day) = (format!("t{:05}", random % 100_000), format!("{}", random % 30));
-            words.extend([token.as_str(), day.as_str()]);
-            request(out, &words);
+            args.extend([token.as_str(), day.as_str()]);
+            request(out, &args);
         },
     },
     Case {
@@ -85,8 +85,8 @@ const CASES: &[Case] = &[
 ];
 
 /// Runs the benchmarks and prints their table.
-pub fn run(effort: Effort) -> Result<()> {
-    table::head("Scripts, transactions and messages, `appendfsync no`");
+pub fn run(options: BenchOptions) -> Result<()> {
+    table::header("Scripts, transactions and messages, `appendfsync no`");
     servers::pin_load();
     let ours = servers::quoris(Durability::Memory);
     let theirs = servers::redis(Durability::Memory)?;
@@ -95,19 +95,19 @@ pub fn run(effort: Effort) -> Result<()> {
     }
     for case in CASES {
         let load = Load {
-            kind: Kind::Of(case),
+            kind: Kind::Custom(case),
             connections: 50,
             pipeline: 16,
             value_bytes: 0,
             keys: KEYS,
         };
-        table::row(case.name, &table::duel(&ours, &theirs, &load, effort)?);
+        table::row(case.name, &table::compare(&ours, &theirs, &load, options)?);
     }
-    let turn = Duration::from_millis(effort.turn_ms);
+    let round = Duration::from_millis(options.round_ms);
     let name = format!("PUBLISH to {} subscribers", fan_out::SUBSCRIBERS);
-    let figures = table::duel_of(&ours, &theirs, effort, |at| fan_out::run(at, turn))?;
+    let figures = table::compare_with(&ours, &theirs, options, |at| fan_out::run(at, round))?;
     table::row(&name, &figures);
-    let figures = table::duel_of(&ours, &theirs, effort, |at| hand_over::run(at, turn))?;
+    let figures = table::compare_with(&ours, &theirs, options, |at| blocking_latency::run(at, round))?;
     table::row("LPUSH to a blocked BLPOP", &figures);
     servers::unpin_load();
     println!();
@@ -117,9 +117,9 @@ pub fn run(effort: Effort) -> Result<()> {
 /// Loads the scripts and creates the locks for the failing-check case.
 fn prepare(server: &Server) -> Result<()> {
     for (script, digest) in [(RELEASE, RELEASE_DIGEST), (SESSION, SESSION_DIGEST)] {
-        let told =
-            quoris_tests::wire::Wire::connect(server.address)?.call(&["SCRIPT", "LOAD", script])?;
-        ensure!(told.as_str() == Some(digest), "the digest of a script is {told:?}");
+        let reported =
+            quoris_tests::client::RespConnection::connect(server.address)?.call(&["SCRIPT", "LOAD", script])?;
+        ensure!(reported.as_str() == Some(digest), "the digest of a script is {reported:?}");
     }
     load::fill(server.address, KEYS, |out, number| request(out, &["SET", &lock(number), "token"]))
 }

@@ -7,10 +7,10 @@ use anyhow::Result;
 
 use crate::load::{Kind, Load, populate};
 use crate::servers::{self, Durability};
-use crate::{Effort, table};
+use crate::{BenchOptions, table};
 
 /// Runs the benchmarks and prints their tables.
-pub fn run(effort: Effort) -> Result<()> {
+pub fn run(options: BenchOptions) -> Result<()> {
     for (durability, title) in [
         (
             Durability::Memory,
@@ -21,7 +21,7 @@ pub fn run(effort: Effort) -> Result<()> {
             "Three nodes, `appendfsync always`, beside Redis `always` + 2 replicas",
         ),
     ] {
-        table::head(title);
+        table::header(title);
         let ours = servers::quoris_replicated(durability);
         let theirs = servers::redis_replicated(durability)?;
         let keys = 100_000;
@@ -29,7 +29,7 @@ pub fn run(effort: Effort) -> Result<()> {
         populate(theirs.address, keys, 3)?;
         for (pipeline, connections) in [(1, 50), (16, 50), (1, 1), (1, 500)] {
             let load = Load { kind: Kind::Set, connections, pipeline, value_bytes: 3, keys };
-            let figures = table::duel(&ours, &theirs, &load, effort)?;
+            let figures = table::compare(&ours, &theirs, &load, options)?;
             table::row(&format!("SET P{pipeline}, {connections} conn."), &figures);
         }
         println!();

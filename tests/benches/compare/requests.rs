@@ -17,25 +17,25 @@ pub(crate) use request;
 const SHORT_MAX: usize = 40;
 
 /// A value that can be encoded as a request argument.
-pub trait Word {
+pub trait Argument {
     /// Appends the value as a bulk string.
     fn append_to(&self, out: &mut Vec<u8>);
 }
 
-impl Word for &str {
+impl Argument for &str {
     fn append_to(&self, out: &mut Vec<u8>) {
         bulk(out, self.as_bytes());
     }
 }
 
-impl Word for u64 {
+impl Argument for u64 {
     fn append_to(&self, out: &mut Vec<u8>) {
         let mut digits = [0; 20];
         bulk(out, decimal(&mut digits, *self, 1));
     }
 }
 
-impl Word for f64 {
+impl Argument for f64 {
     fn append_to(&self, out: &mut Vec<u8>) {
         bulk(out, self.to_string().as_bytes());
     }
@@ -44,18 +44,18 @@ impl Word for f64 {
 /// A zero-padded number with a prefix and a suffix.
 #[derive(Clone, Copy, Debug)]
 pub struct Numbered {
-    pub before: &'static str,
+    pub prefix: &'static str,
     pub number: u64,
     /// The minimum number of digits.
     pub digits: usize,
-    pub behind: &'static str,
+    pub suffix: &'static str,
 }
 
-impl Word for Numbered {
+impl Argument for Numbered {
     fn append_to(&self, out: &mut Vec<u8>) {
         let (mut digits, mut text, mut len) = ([0; 20], [0; SHORT_MAX], 0);
         let number = decimal(&mut digits, self.number, self.digits);
-        for part in [self.before.as_bytes(), number, self.behind.as_bytes()] {
+        for part in [self.prefix.as_bytes(), number, self.suffix.as_bytes()] {
             text[len..len + part.len()].copy_from_slice(part);
             len += part.len();
         }
@@ -64,8 +64,8 @@ impl Word for Numbered {
 }
 
 /// Appends the array header of a request.
-pub fn begin(out: &mut Vec<u8>, words: usize) {
-    header(out, b'*', words);
+pub fn begin(out: &mut Vec<u8>, args: usize) {
+    header(out, b'*', args);
 }
 
 fn bulk(out: &mut Vec<u8>, bytes: &[u8]) {

@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use quoris_tests::node::Node;
-use quoris_tests::tool::cli;
-use quoris_tests::wire::{ask, text};
+use quoris_tests::subprocess::cli;
+use quoris_tests::client::{query, text};
 
 use crate::servers::cpu_of;
 
@@ -59,11 +59,11 @@ fn on_every_key(nodes: &[Node], template: &str, expected: &str) -> Result<()> {
     for (number, node) in nodes.iter().cycle().take(nodes.len() * KEYS_PER_NODE).enumerate() {
         let command = template.replace("{}", &format!("key:{number}"));
         retry(&command, || {
-            let mut reply = text(&ask(node.address(), &command)?);
+            let mut reply = text(&query(node.address(), &command)?);
             if let Some((_, target)) =
                 reply.strip_prefix("MOVED ").and_then(|it| it.split_once(' '))
             {
-                reply = text(&ask(target.parse()?, &command)?);
+                reply = text(&query(target.parse()?, &command)?);
             }
             ensure!(reply == expected, "unexpected reply {reply:?}");
             Ok(())

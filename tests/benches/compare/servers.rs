@@ -12,7 +12,7 @@ use quoris_tests::node::Node;
 use quoris_tests::oracle::Redis;
 use quoris_tests::ports::free_port;
 use quoris_tests::wait;
-use quoris_tests::wire::{ask, text};
+use quoris_tests::client::{query, text};
 use tempfile::TempDir;
 
 /// The persistence mode of a benchmark.
@@ -72,21 +72,21 @@ impl Server {
 
 /// One redis-server, pinned to the first core.
 pub fn redis(durability: Durability) -> Result<Server> {
-    redis_alone(durability, true)
+    redis_standalone(durability, true)
 }
 
 /// One redis-server without persistence that runs on any core.
-pub fn redis_anywhere() -> Result<Server> {
-    redis_alone(Durability::Memory, false)
+pub fn redis_unpinned() -> Result<Server> {
+    redis_standalone(Durability::Memory, false)
 }
 
-fn redis_alone(durability: Durability, pinned: bool) -> Result<Server> {
+fn redis_standalone(durability: Durability, pinned: bool) -> Result<Server> {
     let dir = TempDir::new()?;
     let port = free_port();
     let process =
         redis_process(port, dir.path().to_str().context("path")?, durability, None, pinned)?;
     let server = Server::of_redis(port, vec![process], vec![dir]);
-    wait::until("redis-server answers", || ask(server.address, "PING").ok());
+    wait::until("redis-server answers", || query(server.address, "PING").ok());
     Ok(server)
 }
 
@@ -103,7 +103,7 @@ pub fn redis_replicated(durability: Durability) -> Result<Server> {
     }
     let server = Server::of_redis(ports[0], processes, dirs);
     wait::until("both replicas are online", || {
-        let info = text(&ask(server.address, "INFO replication").ok()?);
+        let info = text(&query(server.address, "INFO replication").ok()?);
         (info.matches("state=online").count() == 2).then_some(())
     });
     Ok(server)
@@ -122,10 +122,10 @@ fn redis_process(
     pinned: bool,
 ) -> Result<Child> {
     let launcher: &[&str] = if pinned { PINNED } else { &[] };
-    let words = launcher.iter().map(OsString::from).chain([redis_program()]);
-    let words: Vec<OsString> = words.collect();
-    let mut command = Command::new(&words[0]);
-    command.args(&words[1..]);
+    let args = launcher.iter().map(OsString::from).chain([redis_program()]);
+    let args: Vec<OsString> = args.collect();
+    let mut command = Command::new(&args[0]);
+    command.args(&args[1..]);
     command.args(["--port", &port.to_string(), "--dir", dir, "--save", "", "--daemonize", "no"]);
     match durability {
         Durability::Memory => command.args(["--appendonly", "no"]),
@@ -139,11 +139,11 @@ fn redis_process(
 
 /// One Quoris node, pinned to the first core.
 pub fn quoris(durability: Durability) -> Server {
-    Server::of_nodes(vec![Node::start_by(PINNED, &quoris_arguments(durability))])
+    Server::of_nodes(vec![Node::start_with_launcher(PINNED, &quoris_arguments(durability))])
 }
 
 /// One Quoris node without fsync that runs on any core.
-pub fn quoris_anywhere() -> Server {
+pub fn quoris_unpinned() -> Server {
     Server::of_nodes(vec![Node::start(&quoris_arguments(Durability::Memory))])
 }
 
@@ -195,8 +195,8 @@ pub fn machine() -> String {
 }
 
 /// Returns the version string of the redis-server baseline.
-pub fn peer() -> Result<String> {
-    let told =
+pub fn baseline_version() -> Result<String> {
+    let reported =
         Command::new(redis_program()).arg("--version").output().context("ask redis-server")?;
-    Ok(String::from_utf8_lossy(&told.stdout).trim().to_owned())
+    Ok(String::from_utf8_lossy(&reported.stdout).trim().to_owned())
 }

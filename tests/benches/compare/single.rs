@@ -4,14 +4,14 @@ use anyhow::Result;
 
 use crate::load::{Kind, Load, populate};
 use crate::servers::{self, Durability};
-use crate::{Effort, table};
+use crate::{BenchOptions, table};
 
 /// Runs the benchmark and prints its table.
-pub fn run(effort: Effort) -> Result<()> {
-    table::head("One node, `appendfsync no`, beside redis-server without persistence");
+pub fn run(options: BenchOptions) -> Result<()> {
+    table::header("One node, `appendfsync no`, beside redis-server without persistence");
     servers::pin_load();
-    let sizes: &[usize] = if effort.quick { &[3] } else { &[3, 1024] };
-    let key_counts: &[u64] = if effort.quick { &[100_000] } else { &[100_000, 1_000_000] };
+    let sizes: &[usize] = if options.quick { &[3] } else { &[3, 1024] };
+    let key_counts: &[u64] = if options.quick { &[100_000] } else { &[100_000, 1_000_000] };
     for &value_bytes in sizes {
         for &keys in key_counts {
             let ours = servers::quoris(Durability::Memory);
@@ -21,7 +21,7 @@ pub fn run(effort: Effort) -> Result<()> {
             for kind in [Kind::Get, Kind::Set] {
                 for (pipeline, connections) in [(1, 50), (16, 50), (64, 50), (1, 1), (1, 500)] {
                     let load = Load { kind, connections, pipeline, value_bytes, keys };
-                    let figures = table::duel(&ours, &theirs, &load, effort)?;
+                    let figures = table::compare(&ours, &theirs, &load, options)?;
                     let case = format!(
                         "{kind:?} P{pipeline}, {connections} conn., {value_bytes} B, {} k keys",
                         keys / 1000
@@ -37,15 +37,15 @@ pub fn run(effort: Effort) -> Result<()> {
 }
 
 /// Writes 1 KiB values for long enough to include snapshots in the measurement.
-pub fn sustained(effort: Effort) -> Result<()> {
-    table::head("SET of 1 KiB for a minute in all, beside redis-server without persistence");
+pub fn sustained(options: BenchOptions) -> Result<()> {
+    table::header("SET of 1 KiB for a minute in all, beside redis-server without persistence");
     servers::pin_load();
     let (ours, theirs) = (servers::quoris(Durability::Memory), servers::redis(Durability::Memory)?);
     for pipeline in [64, 16, 1] {
         let load =
             Load { kind: Kind::Set, connections: 50, pipeline, value_bytes: 1024, keys: 100_000 };
-        let effort = Effort { rounds: 3, turn_ms: 4 * effort.turn_ms, ..effort };
-        table::row(&format!("P{pipeline}"), &table::duel(&ours, &theirs, &load, effort)?);
+        let options = BenchOptions { rounds: 3, round_ms: 4 * options.round_ms, ..options };
+        table::row(&format!("P{pipeline}"), &table::compare(&ours, &theirs, &load, options)?);
     }
     servers::unpin_load();
     println!();

@@ -6,26 +6,26 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
 use quoris_tests::wait;
-use quoris_tests::wire::{ask, text};
+use quoris_tests::client::{query, text};
 
-use crate::Effort;
+use crate::BenchOptions;
 use crate::load;
 use crate::servers::{self, Server};
-use crate::steady::{Steady, percentile};
+use crate::steady::{SteadyLoad, percentile};
 
 /// Each connection writes 1,000 times per second.
 const CONNECTIONS: usize = 20;
 
 /// Runs the benchmark and prints its table.
-pub fn run(effort: Effort) -> Result<()> {
-    let keys = if effort.quick { 1_000_000 } else { 5_000_000 };
+pub fn run(options: BenchOptions) -> Result<()> {
+    let keys = if options.quick { 1_000_000 } else { 5_000_000 };
     println!("### A snapshot of {keys} keys under {CONNECTIONS},000 writes a second\n");
     println!(
         "| server | takes | memory | p50 | p99 | p99.9 | slowest |\n|---|---|---|---|---|---|---|"
     );
-    for _ in 0..effort.rounds.div_ceil(2) {
-        row("Quoris", &servers::quoris_anywhere(), keys)?;
-        row("Redis", &servers::redis_anywhere()?, keys)?;
+    for _ in 0..options.rounds.div_ceil(2) {
+        row("Quoris", &servers::quoris_unpinned(), keys)?;
+        row("Redis", &servers::redis_unpinned()?, keys)?;
     }
     println!();
     Ok(())
@@ -35,26 +35,26 @@ fn row(name: &str, server: &Server, keys: u64) -> Result<()> {
     load::populate(server.address, keys, 32)?;
     wait::until("no snapshot is written", || (!is_saving(server)).then_some(()));
     let resident = server.resident_bytes()? as f64;
-    let load = Steady::begin(server.address, CONNECTIONS, keys);
+    let load = SteadyLoad::start(server.address, CONNECTIONS, keys);
     thread::sleep(Duration::from_secs(2));
     let quiet = Instant::now();
     thread::sleep(Duration::from_secs(8));
-    let (begun, anonymous) = (Instant::now(), anonymous_bytes()?);
-    ask(server.address, "BGSAVE")?;
+    let (started, anonymous) = (Instant::now(), anonymous_bytes()?);
+    query(server.address, "BGSAVE")?;
     let mut peak = anonymous;
     while is_saving(server) {
         peak = peak.max(anonymous_bytes()?);
         thread::sleep(Duration::from_millis(20));
     }
-    let ended = Instant::now();
-    let samples = load.end()?;
+    let result = Instant::now();
+    let samples = load.finish()?;
     let cell = |share| {
         let of = |range| percentile(&samples, range, share).as_secs_f64() * 1000.0;
-        format!("{:.2} → {:.2} ms", of([quiet, begun]), of([begun, ended]))
+        format!("{:.2} → {:.2} ms", of([quiet, started]), of([started, result]))
     };
     println!(
         "| {name} | {:.1} s | {:.2}× | {} | {} | {} | {} |",
-        (ended - begun).as_secs_f64(),
+        (result - started).as_secs_f64(),
         1.0 + (peak - anonymous) / resident,
         cell(0.5),
         cell(0.99),
@@ -65,15 +65,15 @@ fn row(name: &str, server: &Server, keys: u64) -> Result<()> {
 }
 
 fn is_saving(server: &Server) -> bool {
-    ask(server.address, "INFO persistence")
+    query(server.address, "INFO persistence")
         .is_ok_and(|info| text(&info).contains("rdb_bgsave_in_progress:1"))
 }
 
 /// Returns the machine's total anonymous memory. Unlike a sum of resident sets, this counts pages
 /// shared with a forked child only once.
 fn anonymous_bytes() -> Result<f64> {
-    let told = fs::read_to_string("/proc/meminfo")?;
-    let line = told.lines().find_map(|line| line.strip_prefix("AnonPages:"));
+    let reported = fs::read_to_string("/proc/meminfo")?;
+    let line = reported.lines().find_map(|line| line.strip_prefix("AnonPages:"));
     let kilobytes = line.and_then(|line| line.split_whitespace().next()).context("no AnonPages")?;
     Ok(kilobytes.parse::<f64>()? * 1024.0)
 }

@@ -23,23 +23,23 @@ const TICK: Duration = Duration::from_millis(1);
 pub type Sample = (Instant, Duration);
 
 /// A write load that runs in the background until it is stopped.
-pub struct Steady {
+pub struct SteadyLoad {
     stop: Arc<AtomicBool>,
     writer: JoinHandle<Result<Vec<Sample>>>,
 }
 
-impl Steady {
+impl SteadyLoad {
     /// Starts writing 32-byte values to random keys out of `keys`, at 1,000 writes per second per
     /// connection.
-    pub fn begin(address: SocketAddr, connections: usize, keys: u64) -> Steady {
+    pub fn start(address: SocketAddr, connections: usize, keys: u64) -> SteadyLoad {
         let stop = Arc::new(AtomicBool::new(false));
-        let told = stop.clone();
-        let writer = thread::spawn(move || write(address, connections, keys, &told));
-        Steady { stop, writer }
+        let stop_flag = stop.clone();
+        let writer = thread::spawn(move || write(address, connections, keys, &stop_flag));
+        SteadyLoad { stop, writer }
     }
 
     /// Stops the load and returns the samples in reply order.
-    pub fn end(self) -> Result<Vec<Sample>> {
+    pub fn finish(self) -> Result<Vec<Sample>> {
         self.stop.store(true, Ordering::Relaxed);
         self.writer.join().expect("the writer does not panic")
     }
@@ -53,7 +53,7 @@ struct Connection {
     partial: usize,
 }
 
-const ANSWER: &[u8] = b"+OK\r\n";
+const OK_REPLY: &[u8] = b"+OK\r\n";
 
 fn write(
     address: SocketAddr,
@@ -79,8 +79,8 @@ fn write(
                 random = random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
                 out.clear();
                 let key = format!("key:{:012}", (random >> 20) % keys);
-                let words = [b"SET", key.as_bytes(), &[b'x'; 32]];
-                quoris_resp::encode_command(&mut out, words.into_iter());
+                let args = [b"SET", key.as_bytes(), &[b'x'; 32]];
+                quoris_resp::encode_command(&mut out, args.into_iter());
                 // The socket buffer holds thousands of requests, so this does not block.
                 connection.stream.write_all(&out).context("send")?;
                 connection.waiting.push_back(due);
@@ -101,19 +101,19 @@ fn write(
 
 impl Connection {
     fn receive(&mut self, samples: &mut Vec<Sample>) -> Result<()> {
-        let mut piece = [0; 4096];
+        let mut chunk = [0; 4096];
         loop {
-            let read = match self.stream.read(&mut piece) {
+            let read = match self.stream.read(&mut chunk) {
                 Ok(0) => bail!("the server closed a connection"),
                 Ok(read) => read,
                 Err(error) if error.kind() == ErrorKind::WouldBlock => return Ok(()),
                 Err(error) => return Err(error.into()),
             };
-            for byte in &piece[..read] {
-                if *byte != ANSWER[self.partial] {
-                    bail!("the server answered {}", String::from_utf8_lossy(&piece[..read]));
+            for byte in &chunk[..read] {
+                if *byte != OK_REPLY[self.partial] {
+                    bail!("the server answered {}", String::from_utf8_lossy(&chunk[..read]));
                 }
-                self.partial = (self.partial + 1) % ANSWER.len();
+                self.partial = (self.partial + 1) % OK_REPLY.len();
                 if self.partial == 0 {
                     let due = self.waiting.pop_front().context("received a reply without a request")?;
                     samples.push((due, due.elapsed()));

@@ -5,13 +5,13 @@ use std::time::Duration;
 
 use anyhow::Result;
 
-use crate::Effort;
-use crate::load::{self, Load, Measured};
+use crate::BenchOptions;
+use crate::load::{self, Load, Measurement};
 use crate::servers::Server;
 
 /// The results of one server in one case.
 #[derive(Clone, Copy, Debug)]
-pub struct Figures {
+pub struct Summary {
     /// Requests per second; the median over the rounds.
     pub rate: f64,
     /// Server CPU time per request; the minimum over the rounds.
@@ -23,38 +23,38 @@ pub struct Figures {
 }
 
 /// Runs `load` against both servers in alternating rounds.
-pub fn duel(ours: &Server, theirs: &Server, load: &Load, effort: Effort) -> Result<[Figures; 2]> {
-    let turn = Duration::from_millis(effort.turn_ms);
-    duel_of(ours, theirs, effort, |address| load::run(address, load, turn))
+pub fn compare(ours: &Server, theirs: &Server, load: &Load, options: BenchOptions) -> Result<[Summary; 2]> {
+    let round = Duration::from_millis(options.round_ms);
+    compare_with(ours, theirs, options, |address| load::run(address, load, round))
 }
 
 /// Like [`compare`], with a custom function that runs one round against an address.
-pub fn duel_of(
+pub fn compare_with(
     ours: &Server,
     theirs: &Server,
-    effort: Effort,
-    turn: impl Fn(SocketAddr) -> Result<Measured>,
-) -> Result<[Figures; 2]> {
-    let mut turns: [Vec<(Measured, Duration)>; 2] = [Vec::new(), Vec::new()];
-    for _ in 0..effort.rounds {
-        for (server, turns) in [ours, theirs].into_iter().zip(&mut turns) {
+    options: BenchOptions,
+    round: impl Fn(SocketAddr) -> Result<Measurement>,
+) -> Result<[Summary; 2]> {
+    let mut rounds: [Vec<(Measurement, Duration)>; 2] = [Vec::new(), Vec::new()];
+    for _ in 0..options.rounds {
+        for (server, rounds) in [ours, theirs].into_iter().zip(&mut rounds) {
             let before = server.cpu();
-            let measured = turn(server.address)?;
+            let measured = round(server.address)?;
             // The CPU time includes the warm-up, which adds a fifth to the round.
             let used = server.cpu().saturating_sub(before).mul_f64(1.0 / 1.2);
-            turns.push((measured, used.div_f64(measured.requests.max(1) as f64)));
+            rounds.push((measured, used.div_f64(measured.requests.max(1) as f64)));
         }
     }
-    Ok(turns.map(|turns| Figures {
-        rate: median(turns.iter().map(|(turn, _)| turn.rate()).collect()),
-        cpu: turns.iter().map(|(_, cpu)| *cpu).min().unwrap_or_default(),
-        p50: median(turns.iter().map(|(turn, _)| turn.p50).collect()),
-        p99: median(turns.iter().map(|(turn, _)| turn.p99).collect()),
+    Ok(rounds.map(|rounds| Summary {
+        rate: median(rounds.iter().map(|(round, _)| round.rate()).collect()),
+        cpu: rounds.iter().map(|(_, cpu)| *cpu).min().unwrap_or_default(),
+        p50: median(rounds.iter().map(|(round, _)| round.p50).collect()),
+        p99: median(rounds.iter().map(|(round, _)| round.p99).collect()),
     }))
 }
 
 /// Prints a row for a case that could not be measured.
-pub fn gap(case: &str, why: &str) {
+pub fn skipped_row(case: &str, why: &str) {
     println!("| {case} | {why} | | | | | | | |");
 }
 
@@ -64,12 +64,12 @@ fn median<T: PartialOrd + Copy>(mut values: Vec<T>) -> T {
 }
 
 /// Prints the table header for a comparison with Redis.
-pub fn head(title: &str) {
-    head_beside(title, "Redis");
+pub fn header(title: &str) {
+    header_against(title, "Redis");
 }
 
 /// Prints the table header for a comparison with `other`.
-pub fn head_beside(title: &str, other: &str) {
+pub fn header_against(title: &str, other: &str) {
     println!("### {title}\n");
     println!(
         "| case | Quoris req/s | {other} req/s | ratio | CPU/req Quoris | {other} | ratio | \
@@ -79,7 +79,7 @@ pub fn head_beside(title: &str, other: &str) {
 }
 
 /// Prints one row of a comparison table.
-pub fn row(case: &str, [ours, theirs]: &[Figures; 2]) {
+pub fn row(case: &str, [ours, theirs]: &[Summary; 2]) {
     println!(
         "| {case} | {:.0} | {:.0} | **{:.2}×** | {:.2} µs | {:.2} µs | {:.2}× | {} / {} µs | {} / {} µs |",
         ours.rate,

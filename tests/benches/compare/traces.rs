@@ -12,7 +12,7 @@ const SCAN_LEN: u64 = 10_000;
 const SHIFT_EVERY: u64 = 20;
 
 #[derive(Clone, Copy, Debug)]
-pub struct Asked {
+pub struct CacheRequest {
     pub key: u64,
     /// Whether the request is a `SET` instead of a `GET`.
     pub writes: bool,
@@ -48,14 +48,14 @@ impl Traces {
     }
 
     /// Returns the plain Zipf trace.
-    pub fn popular(&self) -> Trace<'_> {
+    pub fn zipf(&self) -> Trace<'_> {
         let random = 88_172_645_463_325_252;
         Trace { name: "zipf", sums: &self.sums, scans: false, shifts: false, random, sent: 0 }
     }
 
     /// Returns the plain trace and its variants with scans and with shifting popularity.
     pub fn all(&self) -> [Trace<'_>; 3] {
-        let popular = self.popular();
+        let popular = self.zipf();
         [
             popular,
             Trace { name: "zipf with scans in between", scans: true, ..popular },
@@ -65,17 +65,17 @@ impl Traces {
 }
 
 impl Trace<'_> {
-    pub fn next(&mut self) -> Asked {
+    pub fn next(&mut self) -> CacheRequest {
         let number = self.sent;
         self.sent += 1;
         if self.scans && number % SCAN_EVERY >= SCAN_EVERY - SCAN_LEN {
-            return Asked { key: (1 << 38) + number, writes: false, counts: false };
+            return CacheRequest { key: (1 << 38) + number, writes: false, counts: false };
         }
         let chance = (self.draw() >> 11) as f64 / (1_u64 << 53) as f64 * self.sums[KEYS - 1];
         let rank = self.sums.partition_point(|&sum| sum < chance) as u64;
         // Each new key takes rank 0 and pushes the older ones down.
         let key = if self.shifts { KEYS as u64 + number / SHIFT_EVERY - rank } else { rank };
-        Asked { key, writes: self.draw().is_multiple_of(WRITES), counts: true }
+        CacheRequest { key, writes: self.draw().is_multiple_of(WRITES), counts: true }
     }
 
     /// Marsaglia's xorshift64.

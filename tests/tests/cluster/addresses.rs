@@ -9,7 +9,7 @@ use quoris_tests::cluster::Cluster;
 use quoris_tests::node::Node;
 use quoris_tests::ports::free_port;
 use quoris_tests::wait;
-use quoris_tests::wire::{Wire, ask, info, say, text};
+use quoris_tests::client::{RespConnection, query, info, query_text, text};
 
 const TIMEOUT: [&str; 2] = ["--cluster-node-timeout", "1000"];
 
@@ -68,7 +68,7 @@ struct Shard {
 impl Shard {
     fn start(announces_ip: bool) -> Self {
         let locations = [2, 3, 4].map(|host| Location::new(host, announces_ip));
-        let cluster = Cluster::form(1, locations.map(Location::start_new).into());
+        let cluster = Cluster::bootstrap(1, locations.map(Location::start_new).into());
         Self { cluster, locations, writes: 0 }
     }
 
@@ -92,19 +92,19 @@ impl Shard {
             let hostname = location.hostname().map(|name| format!(",{name}")).unwrap_or_default();
             let entry = format!(" {}@{}{hostname}", other.address(), other.bus_port());
             wait::until(&format!("{} lists{entry}", node.address()), || {
-                text(&ask(node.address(), "CLUSTER NODES").ok()?).contains(&entry).then_some(())
+                text(&query(node.address(), "CLUSTER NODES").ok()?).contains(&entry).then_some(())
             });
         }
         self.writes += 1;
         let value = self.writes.to_string();
         wait::until("a write succeeds", || {
-            nodes.iter().find(|node| say(node.address(), &format!("SET key {value}")) == "OK")
+            nodes.iter().find(|node| query_text(node.address(), &format!("SET key {value}")) == "OK")
         });
         for node in nodes {
             wait::until(&format!("{} has the write", node.address()), || {
-                let mut wire = Wire::connect(node.address()).ok()?;
-                wire.call(&["READONLY"]).ok()?;
-                (text(&wire.call(&["GET", "key"]).ok()?) == value).then_some(())
+                let mut conn = RespConnection::connect(node.address()).ok()?;
+                conn.call(&["READONLY"]).ok()?;
+                (text(&conn.call(&["GET", "key"]).ok()?) == value).then_some(())
             });
         }
     }
@@ -117,8 +117,8 @@ fn two_of_three_nodes_restart_with_new_announced_addresses() {
     let stays = (shard.cluster.leaders()[0] + 1) % 3;
     shard.cluster.nodes[stays].kill();
     let leader = shard.cluster.nodes[shard.cluster.leader_of("key")].address();
-    assert_eq!(say(leader, "ACL SETUSER newer"), "OK");
-    assert_eq!(say(leader, "SET key newer"), "OK");
+    assert_eq!(query_text(leader, "ACL SETUSER newer"), "OK");
+    assert_eq!(query_text(leader, "SET key newer"), "OK");
     let moves = [1, 2].map(|step| {
         let at = (stays + step) % 3;
         (at, Location { host: 10 + step as u8, ..shard.locations[at] })
@@ -142,33 +142,33 @@ fn a_removed_node_is_reached_until_its_shard_has_dropped_it() {
     let mut cluster = Shard::start(true).cluster;
     let [old, new] = [5, 6].map(|host| Location::new(host, true).start_new());
     let (seed, successor) = (cluster.nodes[0].address(), new.address());
-    let id = say(old.address(), "CLUSTER MYID");
+    let id = query_text(old.address(), "CLUSTER MYID");
     // In a shard without slots, a node can be removed while it is down.
     cluster.invite_at("127.0.0.5", old, "NEWSHARD");
     let shard = wait::until("it has joined", || {
         let old = cluster.nodes[3].address();
-        let has_joined = text(&ask(old, "CLUSTER NODES").ok()?).lines().count() == 4;
-        has_joined.then(|| say(old, "CLUSTER MYSHARDID"))
+        let has_joined = text(&query(old, "CLUSTER NODES").ok()?).lines().count() == 4;
+        has_joined.then(|| query_text(old, "CLUSTER MYSHARDID"))
     });
     let (new_id, port, bus_port) =
-        (say(successor, "CLUSTER MYID"), successor.port(), new.bus_port());
+        (query_text(successor, "CLUSTER MYID"), successor.port(), new.bus_port());
     let invite = format!("CLUSTER INVITE {new_id} 127.0.0.6 {port} {bus_port} SHARD {shard}");
     wait::until("the shard accepts members", || {
-        ask(seed, &invite).ok()?.as_error().is_none().then_some(())
+        query(seed, &invite).ok()?.as_error().is_none().then_some(())
     });
     cluster.invite_at("127.0.0.6", new, &format!("SHARD {shard}"));
     wait::until("both vote", || (info(successor, "quoris_voters") == Some(2)).then_some(()));
 
     // The probe leaves the old leader with the longer log, so only it can win the next election.
     cluster.nodes[4].terminate().expect("it is our child");
-    ask(cluster.nodes[3].address(), "CLUSTER HEALTH").expect("the leader answers");
+    query(cluster.nodes[3].address(), "CLUSTER HEALTH").expect("the leader answers");
     cluster.nodes[3].kill();
     wait::until("it is removed", || {
-        (say(seed, &format!("CLUSTER FORGET {id}")) == "OK").then_some(())
+        (query_text(seed, &format!("CLUSTER FORGET {id}")) == "OK").then_some(())
     });
     cluster.nodes[4].restart();
     wait::until("the successor knows", || {
-        (!say(successor, "CLUSTER NODES").contains(&id)).then_some(())
+        (!query_text(successor, "CLUSTER NODES").contains(&id)).then_some(())
     });
     cluster.nodes[4].terminate().expect("a child process");
     cluster.nodes[3..].iter_mut().for_each(Node::restart);

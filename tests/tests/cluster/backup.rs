@@ -6,28 +6,28 @@ use std::process::Command;
 
 use quoris_resp::Reply;
 use quoris_tests::cluster::Cluster;
-use quoris_tests::tool::{cli, run_command};
+use quoris_tests::subprocess::{cli, run_command};
 use quoris_tests::wait;
-use quoris_tests::wire::{Wire, ask, text};
+use quoris_tests::client::{RespConnection, query, text};
 use tempfile::TempDir;
 
 const KEYS: usize = 300;
 
 /// Cached connections to the shard leaders.
 #[derive(Default)]
-struct Leaders(BTreeMap<usize, Wire>);
+struct Leaders(BTreeMap<usize, RespConnection>);
 
 impl Leaders {
-    fn call(&mut self, cluster: &Cluster, words: &[&str]) -> Reply {
-        let leader = cluster.leader_of(words[1]);
-        let connect = || Wire::connect(cluster.nodes[leader].address()).expect("connect");
-        let reply = self.0.entry(leader).or_insert_with(connect).call(words);
+    fn call(&mut self, cluster: &Cluster, args: &[&str]) -> Reply {
+        let leader = cluster.leader_of(args[1]);
+        let connect = || RespConnection::connect(cluster.nodes[leader].address()).expect("connect");
+        let reply = self.0.entry(leader).or_insert_with(connect).call(args);
         reply.expect("a reply")
     }
 }
 
 #[test]
-fn a_backup_comes_back_in_a_cluster_of_other_shards() {
+fn backup_restores_into_different_shard_layout() {
     let dir = TempDir::new().expect("a temp directory");
     let path = dir.path().join("backup");
     let path = path.to_str().expect("a UTF-8 path");
@@ -35,8 +35,8 @@ fn a_backup_comes_back_in_a_cluster_of_other_shards() {
     let source = Cluster::start(2, 1, &[]);
     let mut leaders = Leaders::default();
     for number in 0..KEYS {
-        let words = ["SET", &format!("key:{number}"), &format!("value {number}")];
-        assert_eq!(text(&leaders.call(&source, &words)), "OK");
+        let args = ["SET", &format!("key:{number}"), &format!("value {number}")];
+        assert_eq!(text(&leaders.call(&source, &args)), "OK");
     }
     leaders.call(&source, &["SET", "big", &big]);
     leaders.call(&source, &["SET", "brief", "1", "EX", "100000"]);
@@ -48,8 +48,8 @@ fn a_backup_comes_back_in_a_cluster_of_other_shards() {
 
     let target = Cluster::start(3, 1, &[]);
     let address = target.nodes[1].address().to_string();
-    let said = cli(&["restore", path, &address, "--json"]).success();
-    assert!(said.contains(&format!("\"keys\":{}", KEYS + 2)), "{said}");
+    let output = cli(&["restore", path, &address, "--json"]).success();
+    assert!(output.contains(&format!("\"keys\":{}", KEYS + 2)), "{output}");
     let mut leaders = Leaders::default();
     for number in 0..KEYS {
         let found = leaders.call(&target, &["GET", &format!("key:{number}")]);
@@ -76,13 +76,13 @@ fn a_backup_comes_back_in_a_cluster_of_other_shards() {
 
 /// Returns the cluster's `TIME` in milliseconds since the Unix epoch.
 pub fn now_ms(cluster: &Cluster) -> i64 {
-    let reply = ask(cluster.nodes[0].address(), "TIME").expect("a reply");
+    let reply = query(cluster.nodes[0].address(), "TIME").expect("a reply");
     let part = |at: usize| text(&reply.as_slice().expect("two numbers")[at]).parse::<i64>();
     part(0).expect("seconds") * 1000 + part(1).expect("microseconds") / 1000
 }
 
 /// Formats a time for `cluster-cli restore --until`.
-pub fn written(unix_ms: i64) -> String {
+pub fn format_time(unix_ms: i64) -> String {
     let mut date = Command::new("date");
     let time = format!("@{}.{:03}", unix_ms / 1000, unix_ms % 1000);
     date.args(["-u", "-d", &time, "+%FT%T.%3N"]);
@@ -90,17 +90,17 @@ pub fn written(unix_ms: i64) -> String {
 }
 
 /// Waits until the whole log of every shard is archived.
-fn is_archived(cluster: &Cluster) {
+fn wait_until_archived(cluster: &Cluster) {
     for node in &cluster.nodes {
         wait::until("its log is archived", || {
-            let info = text(&ask(node.address(), "INFO persistence").ok()?);
+            let info = text(&query(node.address(), "INFO persistence").ok()?);
             info.contains("quoris_archive_lag:0\r").then_some(())
         });
     }
 }
 
 #[test]
-fn a_cluster_comes_back_as_it_was_at_a_moment_between_two_backups() {
+fn point_in_time_recovery_restores_exact_state() {
     let dir = TempDir::new().expect("a temp directory");
     let path = |name: &str| dir.path().join(name).to_str().expect("a UTF-8 path").to_owned();
     let (backup, archive) = (path("backup"), path("archive"));
@@ -115,9 +115,9 @@ fn a_cluster_comes_back_as_it_was_at_a_moment_between_two_backups() {
             let key = &format!("key:{number}");
             leaders.call(&source, &["APPEND", key, round]);
             let leader = source.nodes[source.leader_of(key)].address();
-            let mut wire = Wire::connect(leader).expect("connect");
+            let mut conn = RespConnection::connect(leader).expect("connect");
             let set = format!("{{{key}}}:set");
-            let reply = wire.call(&["EVAL", script, "1", &set]).expect("a reply");
+            let reply = conn.call(&["EVAL", script, "1", &set]).expect("a reply");
             assert!(reply.as_error().is_none(), "{reply:?}");
         }
     };
@@ -127,7 +127,7 @@ fn a_cluster_comes_back_as_it_was_at_a_moment_between_two_backups() {
             let key = format!("key:{number}");
             let leader = cluster.nodes[cluster.leader_of(&key)].address();
             for command in [format!("GET {key}"), format!("SMEMBERS {{{key}}}:set")] {
-                state.push(ask(leader, &command).expect("a reply"));
+                state.push(query(leader, &command).expect("a reply"));
             }
         }
         state
@@ -140,12 +140,12 @@ fn a_cluster_comes_back_as_it_was_at_a_moment_between_two_backups() {
     wait::until("it is later", || (now_ms(&source) > moment + 10).then_some(()));
     write("mistake ");
     for node in &source.nodes {
-        assert_eq!(text(&ask(node.address(), "FLUSHALL").expect("a reply")), "OK");
+        assert_eq!(text(&query(node.address(), "FLUSHALL").expect("a reply")), "OK");
     }
-    is_archived(&source);
+    wait_until_archived(&source);
     // A node that was slow to join may also have archived the log it had on its own.
     for node in &source.nodes {
-        let shard = text(&ask(node.address(), "CLUSTER MYSHARDID").expect("a reply"));
+        let shard = text(&query(node.address(), "CLUSTER MYSHARDID").expect("a reply"));
         assert!(dir.path().join("archive").join(shard).is_dir());
     }
     drop(source);
@@ -153,7 +153,7 @@ fn a_cluster_comes_back_as_it_was_at_a_moment_between_two_backups() {
     let target = Cluster::start(3, 1, &[]);
     let address = target.nodes[0].address().to_string();
     let restore = |until: i64| {
-        let until = written(until);
+        let until = format_time(until);
         cli(&["restore", &backup, &address, "--until", &until, "--archive", &archive])
     };
     let too_early = restore(moment - 1_000_000);

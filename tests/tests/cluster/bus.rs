@@ -14,7 +14,7 @@ use quoris_tests::cluster::Cluster;
 use quoris_tests::node::Node;
 use quoris_tests::ports::free_port;
 use quoris_tests::wait;
-use quoris_tests::wire::{Wire, ask, info, say, text};
+use quoris_tests::client::{RespConnection, query, info, query_text, text};
 use rustls::NamedGroup;
 use rustls::server::Acceptor;
 
@@ -33,7 +33,7 @@ fn invite(inviter: &Node, id: &str, port: u16, place: &str) -> (TcpListener, Str
     let bus_port = listener.local_addr().expect("a bound socket").port();
     let command = format!("CLUSTER INVITE {id} 127.0.0.1 {port} {bus_port} {place}");
     let reply = wait::until("the invitation is recorded", || {
-        ask(inviter.address(), command.trim_end()).ok().filter(|reply| reply.as_error().is_none())
+        query(inviter.address(), command.trim_end()).ok().filter(|reply| reply.as_error().is_none())
     });
     (listener, text(&reply))
 }
@@ -51,7 +51,7 @@ fn bus_address(node: &Node) -> SocketAddr {
 }
 
 #[test]
-fn the_key_exchange_is_x25519() {
+fn key_exchange_uses_x25519() {
     let node = Node::start(TLS);
     let mut stream = accept(&fake_peer(&node, 1));
     let mut acceptor = Acceptor::default();
@@ -116,9 +116,9 @@ fn forward_late(client: TcpStream, target: SocketAddr) -> io::Result<()> {
 }
 
 #[test]
-fn a_handshake_may_outlast_the_rpc_that_started_it() {
+fn handshake_may_outlast_its_rpc() {
     let (leader, guest) = (Node::start(TLS), Node::start(TLS));
-    let id = say(guest.address(), "CLUSTER MYID");
+    let id = query_text(guest.address(), "CLUSTER MYID");
     let (proxy, invitation) = invite(&leader, &id, guest.address().port(), "");
     proxy.set_nonblocking(false).expect("a socket");
     let target = bus_address(&guest);
@@ -127,8 +127,8 @@ fn a_handshake_may_outlast_the_rpc_that_started_it() {
             thread::spawn(move || forward_late(client, target));
         }
     });
-    let mut wire = Wire::connect(guest.address()).expect("connect");
-    assert_eq!(text(&wire.call(&["CLUSTER", "FORM", &invitation]).expect("a reply")), "OK");
+    let mut conn = RespConnection::connect(guest.address()).expect("connect");
+    assert_eq!(text(&conn.call(&["CLUSTER", "FORM", &invitation]).expect("a reply")), "OK");
     wait::until("the guest is a voter", || {
         (info(leader.address(), "quoris_voters") == Some(2)).then_some(())
     });
@@ -164,11 +164,11 @@ fn unauthenticated_connections_are_limited_and_time_out() {
         streams.retain(is_open);
         streams.is_empty().then_some(())
     });
-    assert_eq!(say(node.address(), "SET key value"), "OK");
+    assert_eq!(query_text(node.address(), "SET key value"), "OK");
 }
 
 #[test]
-fn an_unauthenticated_connection_cannot_make_the_node_read_without_bound() {
+fn unauthenticated_input_is_bounded() {
     let node = Node::start(&[]);
     let mut stream = TcpStream::connect(bus_address(&node)).expect("a connection");
     stream.write_all(PREFACE).expect("an open connection");
@@ -180,10 +180,10 @@ fn an_unauthenticated_connection_cannot_make_the_node_read_without_bound() {
 }
 
 #[test]
-fn a_flood_does_not_keep_peers_out() {
+fn connection_flood_does_not_lock_out_peers() {
     for tls in ["yes", "no"] {
         let arguments = ["--tls-cluster", tls, "--cluster-node-timeout", "1000"];
-        let mut cluster = Cluster::of(1, vec![Node::start(&arguments)]);
+        let mut cluster = Cluster::from_nodes(1, vec![Node::start(&arguments)]);
         let target = bus_address(&cluster.nodes[0]);
         let is_over = Arc::new(AtomicBool::new(false));
         let open = move |number| stalled_connection(target, number).ok();

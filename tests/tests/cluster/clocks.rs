@@ -9,9 +9,9 @@ use quoris_resp::Reply;
 use quoris_tests::clock::FakeClock;
 use quoris_tests::cluster::Cluster;
 use quoris_tests::node::Node;
-use quoris_tests::tool::cli;
-use quoris_tests::wire::{Wire, ask, info, say, text};
-use quoris_tests::{moves, wait};
+use quoris_tests::subprocess::cli;
+use quoris_tests::client::{RespConnection, query, info, query_text, text};
+use quoris_tests::{migration, wait};
 
 const TIMEOUT: &str = "--cluster-node-timeout";
 const HOUR_MS: i64 = 3_600_000;
@@ -25,21 +25,21 @@ fn signal(node: &Node, signal: &str) {
 fn with_fake_clocks(shards: usize, nodes: usize, timeout_ms: &str) -> (Cluster, Vec<FakeClock>) {
     let arguments = [TIMEOUT, timeout_ms, "--enable-debug-command", "yes"];
     let (nodes, clocks) = (0..nodes).map(|_| FakeClock::start_node(&arguments)).unzip();
-    (Cluster::form(shards, nodes), clocks)
+    (Cluster::bootstrap(shards, nodes), clocks)
 }
 
 /// Moves a node's wall clock and waits until the node, which caches it, has noticed.
 fn set_clock(node: &Node, clock: &FakeClock, offset_ms: i64) {
     clock.set_wall_offset(offset_ms);
     sleep(Duration::from_millis(110));
-    assert_eq!(say(node.address(), "PING"), "PONG");
+    assert_eq!(query_text(node.address(), "PING"), "PONG");
 }
 
 /// Transfers leadership of the only shard to node `at`.
 fn promote(cluster: &Cluster, at: usize) -> SocketAddr {
     let address = cluster.nodes[at].address();
     wait::until("the node leads", || {
-        say(address, "CLUSTER FAILOVER");
+        query_text(address, "CLUSTER FAILOVER");
         (cluster.leader_of("k") == at).then_some(address)
     })
 }
@@ -47,16 +47,16 @@ fn promote(cluster: &Cluster, at: usize) -> SocketAddr {
 /// Repeats a write until one of `nodes` accepts it, and returns that node's address.
 fn write_to_any(nodes: &[Node], line: &str) -> SocketAddr {
     wait::until("a node accepts the write", || {
-        let accepts = |node: &SocketAddr| ask(*node, line).is_ok_and(|reply| text(&reply) == "OK");
+        let accepts = |node: &SocketAddr| query(*node, line).is_ok_and(|reply| text(&reply) == "OK");
         nodes.iter().map(Node::address).find(accepts)
     })
 }
 
 /// Sends blank-separated commands without waiting for the replies.
-fn send(address: SocketAddr, lines: &str) -> Wire {
-    let mut wire = Wire::connect(address).expect("the node listens");
-    wire.send(format!("{lines}\r\n").as_bytes()).expect("the node reads");
-    wire
+fn send(address: SocketAddr, lines: &str) -> RespConnection {
+    let mut conn = RespConnection::connect(address).expect("the node listens");
+    conn.send(format!("{lines}\r\n").as_bytes()).expect("the node reads");
+    conn
 }
 
 fn set_until_tomorrow() -> String {
@@ -67,7 +67,7 @@ fn set_until_tomorrow() -> String {
 /// One shard whose first node has a much longer timeout than the others.
 fn with_mixed_timeouts() -> Cluster {
     let nodes = ["20000", "1000", "1000"].map(|timeout| Node::start(&[TIMEOUT, timeout]));
-    Cluster::form(1, nodes.into())
+    Cluster::bootstrap(1, nodes.into())
 }
 
 #[test]
@@ -75,7 +75,7 @@ fn a_leader_with_a_longer_timeout_than_its_followers_serves_no_stale_read() {
     let cluster = with_mixed_timeouts();
     let old = promote(&cluster, 0);
     write_to_any(&cluster.nodes, "SET k old");
-    let mut reader = Wire::connect(old).expect("the node listens");
+    let mut reader = RespConnection::connect(old).expect("the node listens");
     reader.call(&["GET", "k"]).expect("a reply");
     signal(&cluster.nodes[0], "-STOP");
     // Sent now, so that it is ready before the messages of the next leader are.
@@ -85,9 +85,9 @@ fn a_leader_with_a_longer_timeout_than_its_followers_serves_no_stale_read() {
     reader.send(b"k\r\n").expect("the kernel buffers it");
     signal(&cluster.nodes[0], "-CONT");
     // The read is redirected, or waits for a quorum for longer than the test does.
-    assert_eq!(say(old, "PING"), "PONG");
+    assert_eq!(query_text(old, "PING"), "PONG");
     sleep(Duration::from_millis(500));
-    let reply = reader.reply_if_there().expect("it is connected");
+    let reply = reader.try_reply().expect("it is connected");
     assert!(matches!(reply, None | Some(Reply::Error(_))), "{reply:?}");
 }
 
@@ -105,11 +105,11 @@ fn a_leader_sends_heartbeats_as_often_as_its_followers_need_them() {
 }
 
 #[test]
-fn followers_honour_their_lease_after_a_restart_with_a_shorter_timeout() {
+fn followers_honor_lease_after_restart_with_shorter_timeout() {
     let mut cluster = Cluster::start(1, 3, &[TIMEOUT, "4000"]);
     let leader = promote(&cluster, 0);
     let granted_after = Instant::now();
-    assert_eq!(say(leader, "SET k old"), "OK");
+    assert_eq!(query_text(leader, "SET k old"), "OK");
     signal(&cluster.nodes[0], "-STOP");
     for follower in &mut cluster.nodes[1..] {
         follower.kill();
@@ -125,14 +125,14 @@ fn followers_honour_their_lease_after_a_restart_with_a_shorter_timeout() {
 fn a_lease_expires_while_the_machine_is_suspended() {
     let (cluster, clocks) = with_fake_clocks(1, 3, "10000");
     let leader = promote(&cluster, 0);
-    assert_eq!(say(leader, "SET k v"), "OK");
-    assert_eq!(say(leader, "GET k"), "v");
+    assert_eq!(query_text(leader, "SET k v"), "OK");
+    assert_eq!(query_text(leader, "GET k"), "v");
     cluster.nodes[1..].iter().for_each(|node| signal(node, "-STOP"));
     clocks[0].set_suspended(HOUR_MS);
     let mut reader = send(leader, "GET k");
-    assert_eq!(say(leader, "PING"), "PONG");
+    assert_eq!(query_text(leader, "PING"), "PONG");
     sleep(Duration::from_millis(500));
-    assert_eq!(reader.reply_if_there().expect("it is connected"), None, "served without a quorum");
+    assert_eq!(reader.try_reply().expect("it is connected"), None, "served without a quorum");
 }
 
 #[test]
@@ -149,15 +149,15 @@ fn reads_do_not_see_an_expiry_that_a_replicating_write_prevents() {
         "MULTI\r\nGET k\r\nEXEC",
         "MULTI\r\nEXEC XX k",
     ];
-    let last_reply = |wire: &mut Wire, lines: &str| {
-        lines.lines().map(|_| wire.reply().expect("a reply")).last().expect("a command")
+    let last_reply = |conn: &mut RespConnection, lines: &str| {
+        lines.lines().map(|_| conn.reply().expect("a reply")).last().expect("a command")
     };
     let cluster = Cluster::start(1, 3, &[TIMEOUT, "10000"]);
     let leader = promote(&cluster, 0);
     let write_for = |ttl: Duration| {
         let ms = ttl.as_millis();
-        assert_eq!(say(leader, &format!("SET k v PX {ms}")), "OK");
-        assert_eq!(say(leader, &format!("HSETEX h PX {ms} FIELDS 1 field v")), "1");
+        assert_eq!(query_text(leader, &format!("SET k v PX {ms}")), "OK");
+        assert_eq!(query_text(leader, &format!("HSETEX h PX {ms} FIELDS 1 field v")), "1");
     };
     write_for(Duration::from_hours(1));
     let expected = READS.map(|lines| last_reply(&mut send(leader, lines), lines));
@@ -170,7 +170,7 @@ fn reads_do_not_see_an_expiry_that_a_replicating_write_prevents() {
         let mut writer = send(leader, "PERSIST k\r\nHPERSIST h FIELDS 1 field");
         sleep(ttl);
         let readers = READS.map(|lines| send(leader, lines));
-        assert_eq!(say(leader, "PING"), "PONG");
+        assert_eq!(query_text(leader, "PING"), "PONG");
         cluster.nodes[1..].iter().for_each(|node| signal(node, "-CONT"));
         (writer.reply().expect("a reply") == Reply::Integer(1)).then_some(readers)
     });
@@ -183,10 +183,10 @@ fn reads_do_not_see_an_expiry_that_a_replicating_write_prevents() {
 fn an_expired_key_stays_expired_under_a_leader_with_a_slower_clock() {
     let (cluster, clocks) = with_fake_clocks(1, 3, "2000");
     for node in &cluster.nodes {
-        assert_eq!(say(node.address(), "DEBUG SET-ACTIVE-EXPIRE 0"), "OK");
+        assert_eq!(query_text(node.address(), "DEBUG SET-ACTIVE-EXPIRE 0"), "OK");
     }
     let leader = promote(&cluster, 0);
-    assert_eq!(say(leader, "SET k v EX 600"), "OK");
+    assert_eq!(query_text(leader, "SET k v EX 600"), "OK");
     let set_all = |offset_ms| {
         let nodes = cluster.nodes.iter().zip(&clocks).rev();
         nodes.for_each(|(node, clock)| set_clock(node, clock, offset_ms));
@@ -194,19 +194,19 @@ fn an_expired_key_stays_expired_under_a_leader_with_a_slower_clock() {
     set_all(HOUR_MS);
     wait::until("the key has expired", || {
         let leader = cluster.nodes[cluster.leader_of("k")].address();
-        (say(leader, "EXISTS k") == "0").then_some(())
+        (query_text(leader, "EXISTS k") == "0").then_some(())
     });
     set_all(0);
     let other = (cluster.leader_of("k") + 1) % 3;
-    assert_eq!(say(promote(&cluster, other), "EXISTS k"), "0");
+    assert_eq!(query_text(promote(&cluster, other), "EXISTS k"), "0");
 }
 
 #[test]
 fn a_follower_does_not_expire_keys_by_its_own_clock() {
     let (cluster, clocks) = with_fake_clocks(1, 3, "2000");
-    assert_eq!(say(promote(&cluster, 0), "SET k v EX 600"), "OK");
-    let mut reader = Wire::connect(cluster.nodes[1].address()).expect("the node listens");
-    let mut call = |words: &[&str]| text(&reader.call(words).expect("a reply"));
+    assert_eq!(query_text(promote(&cluster, 0), "SET k v EX 600"), "OK");
+    let mut reader = RespConnection::connect(cluster.nodes[1].address()).expect("the node listens");
+    let mut call = |args: &[&str]| text(&reader.call(args).expect("a reply"));
     assert_eq!(call(&["READONLY"]), "OK");
     wait::until("the follower has the key", || (call(&["GET", "k"]) == "v").then_some(()));
     set_clock(&cluster.nodes[1], &clocks[1], HOUR_MS);
@@ -217,13 +217,13 @@ fn a_follower_does_not_expire_keys_by_its_own_clock() {
 #[test]
 fn a_leader_with_a_wrong_clock_does_not_move_shard_time_and_steps_down() {
     let (cluster, clocks) = with_fake_clocks(1, 3, "2000");
-    assert_eq!(say(promote(&cluster, 0), "SET session v EX 3600"), "OK");
+    assert_eq!(query_text(promote(&cluster, 0), "SET session v EX 3600"), "OK");
     set_clock(&cluster.nodes[0], &clocks[0], YEAR_MS);
     write_to_any(&cluster.nodes, "SET other v");
     let leader = write_to_any(&cluster.nodes, &set_until_tomorrow());
-    assert_ne!(say(leader, "EXISTS k session"), "0", "shard time has followed the wrong clock");
+    assert_ne!(query_text(leader, "EXISTS k session"), "0", "shard time has followed the wrong clock");
     let leader = write_to_any(&cluster.nodes[1..], "SET other v");
-    assert_eq!(say(leader, "EXISTS k session"), "2");
+    assert_eq!(query_text(leader, "EXISTS k session"), "2");
 
     let report = cli(&["check", &leader.to_string()]);
     assert_ne!(report.code, Some(0), "{report:#?}");
@@ -235,24 +235,24 @@ fn an_operator_resets_shard_time_without_reviving_expired_keys() {
     let (mut node, clock) = FakeClock::start_node(&["--enable-debug-command", "yes"]);
     let address = node.address();
     write_to_any(std::slice::from_ref(&node), "SET elected v");
-    assert_eq!(say(address, "CLUSTER RESETTIME"), "0");
-    assert_eq!(say(address, "DEBUG SET-ACTIVE-EXPIRE 0"), "OK");
-    assert_eq!(say(address, "SET expired v EX 3600"), "OK");
-    assert_eq!(say(address, "HSETEX h EX 3600 FIELDS 1 field v"), "1");
+    assert_eq!(query_text(address, "CLUSTER RESETTIME"), "0");
+    assert_eq!(query_text(address, "DEBUG SET-ACTIVE-EXPIRE 0"), "OK");
+    assert_eq!(query_text(address, "SET expired v EX 3600"), "OK");
+    assert_eq!(query_text(address, "HSETEX h EX 3600 FIELDS 1 field v"), "1");
     set_clock(&node, &clock, YEAR_MS);
-    assert_eq!(say(address, "SET other v"), "OK");
+    assert_eq!(query_text(address, "SET other v"), "OK");
     set_clock(&node, &clock, 0);
     let ahead_ms = || info::<i64>(address, "quoris_time_ahead_ms").expect("it is reported");
     assert!(ahead_ms() > YEAR_MS - HOUR_MS);
     let report = cli(&["doctor", &address.to_string()]);
     assert!(format!("{report:?}").contains("CLUSTER RESETTIME"), "{report:#?}");
 
-    let back_ms: i64 = say(address, "CLUSTER RESETTIME").parse().expect("milliseconds");
+    let back_ms: i64 = query_text(address, "CLUSTER RESETTIME").parse().expect("milliseconds");
     assert!(back_ms > YEAR_MS - HOUR_MS);
     for _ in ["after the reset", "after replaying the log"] {
         write_to_any(std::slice::from_ref(&node), &set_until_tomorrow());
-        assert_eq!(say(address, "EXISTS k other"), "2");
-        assert_eq!(say(address, "EXISTS expired h"), "0");
+        assert_eq!(query_text(address, "EXISTS k other"), "2");
+        assert_eq!(query_text(address, "EXISTS expired h"), "0");
         assert!(ahead_ms() < HOUR_MS);
         node.kill();
         node.restart();
@@ -264,16 +264,16 @@ fn slots_do_not_move_to_a_shard_whose_time_would_expire_their_keys() {
     let (cluster, clocks) = with_fake_clocks(2, 2, "2000");
     let source = cluster.leader_of("k");
     let (target, source_address) = (1 - source, cluster.nodes[source].address());
-    let slot = say(source_address, "CLUSTER KEYSLOT k");
-    assert_eq!(say(source_address, "SET k v EX 3600"), "OK");
+    let slot = query_text(source_address, "CLUSTER KEYSLOT k");
+    assert_eq!(query_text(source_address, "SET k v EX 3600"), "OK");
     set_clock(&cluster.nodes[target], &clocks[target], YEAR_MS);
-    moves::begin(&cluster, &format!("{slot} {slot}"), target);
+    migration::start_migration(&cluster, &format!("{slot} {slot}"), target);
     let job = wait::until("the migration has ended", || {
-        let job = format!("{:?}", moves::jobs(source_address).first()?);
+        let job = format!("{:?}", migration::jobs(source_address).first()?);
         (job.contains("\"moved\"") || job.contains("\"cancelled\"")).then_some(job)
     });
     assert!(job.contains("the times of the two shards differ"), "{job}");
-    assert_eq!(say(cluster.nodes[cluster.leader_of("k")].address(), "GET k"), "v");
+    assert_eq!(query_text(cluster.nodes[cluster.leader_of("k")].address(), "GET k"), "v");
 }
 
 #[test]
@@ -281,7 +281,7 @@ fn drained_voters_elect_a_leader_when_no_other_node_can() {
     let mut cluster = Cluster::start(1, 3, &[TIMEOUT, "1000"]);
     promote(&cluster, 0);
     for follower in &cluster.nodes[1..] {
-        assert_eq!(say(follower.address(), "CLUSTER DRAIN"), "OK");
+        assert_eq!(query_text(follower.address(), "CLUSTER DRAIN"), "OK");
     }
     // The topology group's leader moves to the only node that is not drained, too.
     sleep(Duration::from_secs(1));
@@ -294,7 +294,7 @@ fn drained_voters_elect_a_leader_when_no_other_node_can() {
 fn config_set_takes_effect_or_is_refused() {
     let node = Node::start(&[]);
     let address = node.address();
-    let refusal = say(address, "CONFIG SET cluster-node-timeout 2000");
+    let refusal = query_text(address, "CONFIG SET cluster-node-timeout 2000");
     assert!(refusal.contains("can't set immutable config"), "{refusal}");
 
     for (directive, value) in [
@@ -303,12 +303,12 @@ fn config_set_takes_effect_or_is_refused() {
         ("cluster-announce-port", "4242"),
         ("cluster-announce-bus-port", "14242"),
     ] {
-        assert_eq!(say(address, &format!("CONFIG SET {directive} {value}")), "OK");
-        wait::until(directive, || say(address, "CLUSTER NODES").contains(value).then_some(()));
+        assert_eq!(query_text(address, &format!("CONFIG SET {directive} {value}")), "OK");
+        wait::until(directive, || query_text(address, "CLUSTER NODES").contains(value).then_some(()));
     }
 
-    assert_eq!(say(address, "CONFIG SET snapshot-log-bytes 1mb"), "OK");
-    assert_eq!(say(address, &format!("SET k {}", "x".repeat(2 << 20))), "OK");
+    assert_eq!(query_text(address, "CONFIG SET snapshot-log-bytes 1mb"), "OK");
+    assert_eq!(query_text(address, &format!("SET k {}", "x".repeat(2 << 20))), "OK");
     wait::until("the log has triggered a snapshot", || {
         std::fs::read_dir(node.data().join("snapshots")).ok()?.next().map(drop)
     });

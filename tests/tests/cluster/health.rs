@@ -15,8 +15,8 @@ use quoris_resp::Reply;
 use quoris_tests::cluster::Cluster;
 use quoris_tests::node::Node;
 use quoris_tests::ports::free_port;
-use quoris_tests::tool::{Ended, cli};
-use quoris_tests::wire::{Wire, ask, say, text};
+use quoris_tests::subprocess::{ProcessOutput, cli};
+use quoris_tests::client::{RespConnection, query, query_text, text};
 use quoris_tests::{http, wait};
 use serde_json::{Value, json};
 use tempfile::TempDir;
@@ -90,31 +90,31 @@ fn start_with_admin(arguments: &[&str]) -> (Node, u16) {
     (Node::start(&[&TIMEOUT[..], &admin_port, arguments].concat()), admin)
 }
 
-fn tool(command: &str, node: &Node) -> Ended {
+fn cli_on(command: &str, node: &Node) -> ProcessOutput {
     cli(&[command, &node.address().to_string()])
 }
 
 /// Runs a `cluster-cli` command with the addresses of all `nodes`.
-fn tool_on_all(command: &[&str], nodes: &[Node]) -> Ended {
+fn cli_on_all(command: &[&str], nodes: &[Node]) -> ProcessOutput {
     let addresses: Vec<String> = nodes.iter().map(|node| node.address().to_string()).collect();
     let addresses: Vec<&str> = addresses.iter().map(String::as_str).collect();
     cli(&[command, &addresses].concat())
 }
 
 fn wait_until_healthy(node: &Node) {
-    let healthy = wait::found(|| (tool("check", node).code == Some(0)).then_some(()));
-    assert!(healthy.is_some(), "{:#?}", tool("doctor", node));
+    let healthy = wait::try_until(|| (cli_on("check", node).code == Some(0)).then_some(()));
+    assert!(healthy.is_some(), "{:#?}", cli_on("doctor", node));
 }
 
 fn dashboard(admin: u16, path: &str, request: &Value) -> Value {
-    let (_, login) = http::ask(admin, "login", "", &json!({}));
+    let (_, login) = http::post_api(admin, "login", "", &json!({}));
     let session = login["session"].as_str().expect("no password is needed");
-    http::ask(admin, path, &format!("Quoris-Session: {session}\r\n"), request).1
+    http::post_api(admin, path, &format!("Quoris-Session: {session}\r\n"), request).1
 }
 
 fn wait_for_readiness(admin: u16, path: &str, status: u16) {
     let expected = format!("HTTP/1.1 {status}");
-    let found = wait::found(|| http::get(admin, path, "").starts_with(&expected).then_some(()));
+    let found = wait::try_until(|| http::get(admin, path, "").starts_with(&expected).then_some(()));
     assert!(found.is_some(), "{}", http::get(admin, path, ""));
 }
 
@@ -144,17 +144,17 @@ fn create_fails_and_all_views_report_a_firewalled_bus() {
     let (mut nodes, admins): (Vec<Node>, Vec<u16>) = closed.iter().map(start).unzip();
     // A slow machine can time out before the nodes have restarted as members; `create` can be rerun.
     wait::until("create names the unreachable bus addresses", || {
-        let create = tool_on_all(&["create", "--yes", "--timeout", "3"], &nodes);
+        let create = cli_on_all(&["create", "--yes", "--timeout", "3"], &nodes);
         assert_ne!(create.code, Some(0), "{create:#?}");
         closed.iter().all(|port| create.stderr.contains(&format!("127.0.0.1:{port}"))).then_some(())
     });
     for (node, admin) in nodes.iter().zip(&admins) {
-        let check = tool("check", node);
+        let check = cli_on("check", node);
         assert!(matches!(check.code, Some(1 | 6)), "{check:#?}");
-        assert!(!tool("status", node).stdout.contains("healthy"));
+        assert!(!cli_on("status", node).stdout.contains("healthy"));
         assert_ne!(dashboard(*admin, "survey", &json!({}))["state"], "ok");
     }
-    assert!(!tool_on_all(&["top", "--once"], &nodes[..1]).success().contains("healthy"));
+    assert!(!cli_on_all(&["top", "--once"], &nodes[..1]).success().contains("healthy"));
     wait_for_readiness(admins[1], "/readyz", 503);
 
     // No node knows a working address of any other, so `create` has to reconnect them.
@@ -163,7 +163,7 @@ fn create_fails_and_all_views_report_a_firewalled_bus() {
         node.set_arguments(&TIMEOUT);
     }
     nodes.iter_mut().for_each(Node::restart);
-    tool_on_all(&["create", "--yes"], &nodes).success();
+    cli_on_all(&["create", "--yes"], &nodes).success();
 }
 
 #[test]
@@ -177,7 +177,7 @@ fn a_follower_with_another_secret_is_not_replicating() {
     let expected = format!("degraded: {} of shard A", cluster.nodes[follower].address());
     for node in &cluster.nodes {
         wait::until("check names the follower", || {
-            let check = tool("check", node);
+            let check = cli_on("check", node);
             assert_ne!(check.code, Some(0), "{check:#?}");
             (check.code == Some(6) && check.stdout.contains(&expected)).then_some(())
         });
@@ -191,7 +191,7 @@ fn a_follower_with_another_secret_is_not_replicating() {
 #[test]
 fn doctor_names_the_nodes_that_restore_the_topology_quorum() {
     let (nodes, admins): (Vec<Node>, Vec<u16>) = (0..9).map(|_| start_with_admin(&[])).unzip();
-    let mut cluster = Cluster::form(3, nodes);
+    let mut cluster = Cluster::bootstrap(3, nodes);
     // Three of the five voters of the topology group, one in each shard.
     let killed = cluster.leaders();
     for leader in &killed {
@@ -199,7 +199,7 @@ fn doctor_names_the_nodes_that_restore_the_topology_quorum() {
     }
     let survivor = (0..9).find(|node| !killed.contains(node)).expect("six are left");
     wait::until("the shards have new leaders", || (cluster.leaders().len() == 3).then_some(()));
-    let doctor = tool_on_all(&["doctor", "--json"], &cluster.nodes[survivor..=survivor]);
+    let doctor = cli_on_all(&["doctor", "--json"], &cluster.nodes[survivor..=survivor]);
     assert_eq!(doctor.code, Some(1), "{doctor:#?}");
     assert!(!doctor.stdout.contains("replace-node"), "{doctor:#?}");
     let report: Value = serde_json::from_str(&doctor.stdout).expect("JSON");
@@ -221,19 +221,19 @@ fn a_node_of_another_cluster_at_a_members_address_is_never_used() {
     let backup = backup.path().to_str().expect("the path is UTF-8");
     let source = Node::start(&[]);
     for key in 0..100 {
-        say(source.address(), &format!("SET key{key} value"));
+        query_text(source.address(), &format!("SET key{key} value"));
     }
     cli(&["backup", backup, &source.address().to_string()]).success();
 
     let (nodes, admins): (Vec<Node>, Vec<u16>) = (0..3).map(|_| start_with_admin(&[])).unzip();
-    let (mut ours, theirs) = (Cluster::form(1, nodes), Cluster::start(1, 3, &TIMEOUT));
+    let (mut ours, theirs) = (Cluster::bootstrap(1, nodes), Cluster::start(1, 3, &TIMEOUT));
     let epoch = |cluster: &Cluster| {
-        let status = tool_on_all(&["status", "--json"], &cluster.nodes[..1]).success();
+        let status = cli_on_all(&["status", "--json"], &cluster.nodes[..1]).success();
         serde_json::from_str::<Value>(&status).expect("JSON")["epoch"].as_u64()
     };
     wait::until("the other cluster has the higher epoch", || {
         let follower = (theirs.leader_of("key") + 1) % 3;
-        tool_on_all(&["failover", "--yes"], &theirs.nodes[follower..=follower]);
+        cli_on_all(&["failover", "--yes"], &theirs.nodes[follower..=follower]);
         (epoch(&theirs) > epoch(&ours)).then_some(())
     });
     let leader = ours.leader_of("key");
@@ -244,8 +244,8 @@ fn a_node_of_another_cluster_at_a_members_address_is_never_used() {
     let seed = ours.nodes[leader].address();
 
     cli(&["restore", backup, &seed.to_string()]).success();
-    assert_eq!(say(seed, "DBSIZE"), "100");
-    let doctor = tool("doctor", &ours.nodes[leader]);
+    assert_eq!(query_text(seed, "DBSIZE"), "100");
+    let doctor = cli_on("doctor", &ours.nodes[leader]);
     assert_eq!(doctor.code, Some(6), "{doctor:#?}");
     let words: Vec<&str> = doctor.stdout.split_whitespace().collect();
     assert!(words.join(" ").contains("has cluster ID"), "{doctor:#?}");
@@ -253,12 +253,12 @@ fn a_node_of_another_cluster_at_a_members_address_is_never_used() {
     assert_eq!(set.code, Some(3), "{set:#?}");
     let request = json!({ "nodes": ["*"], "commands": [["CONFIG", "SET", "timeout", "77"]] });
     assert!(dashboard(admins[leader], "run", &request).to_string().contains("has cluster ID"));
-    let operate = tool_on_all(&["operate", "--once"], &ours.nodes);
+    let operate = cli_on_all(&["operate", "--once"], &ours.nodes);
     assert!(operate.stderr.contains("belong to different clusters"), "{operate:#?}");
     assert_eq!(operate.code, Some(5));
 
-    assert_eq!(say(theirs.nodes[theirs.leader_of("key")].address(), "DBSIZE"), "0");
-    let timeout = ask(foreign, "CONFIG GET timeout").expect("a reply");
+    assert_eq!(query_text(theirs.nodes[theirs.leader_of("key")].address(), "DBSIZE"), "0");
+    let timeout = query(foreign, "CONFIG GET timeout").expect("a reply");
     assert_eq!(text(&timeout.as_slice().expect("a name and a value")[1]), "0");
 }
 
@@ -270,7 +270,7 @@ fn operate_fails_on_a_cluster_that_is_down() {
     for node in &mut cluster.nodes {
         restart_with(node, &[TIMEOUT[0], TIMEOUT[1], "--cluster-port", &free_port().to_string()]);
     }
-    let operate = tool_on_all(&["operate", "--once"], &cluster.nodes);
+    let operate = cli_on_all(&["operate", "--once"], &cluster.nodes);
     assert_eq!(operate.code, Some(1), "{operate:#?}");
     assert!(operate.stderr.contains("shard A has no leader"), "{operate:#?}");
 }
@@ -283,13 +283,13 @@ fn a_leader_that_rejects_writes_is_not_healthy() {
         ("CONFIG SET maxmemory 1", "CONFIG SET maxmemory 0", "maxmemory"),
     ] {
         wait_until_healthy(&node);
-        assert_eq!(say(node.address(), "SET key value"), "OK");
-        assert_eq!(say(node.address(), fault), "OK");
+        assert_eq!(query_text(node.address(), "SET key value"), "OK");
+        assert_eq!(query_text(node.address(), fault), "OK");
         wait::until("check reports it", || {
-            let check = tool("check", &node);
+            let check = cli_on("check", &node);
             (check.code == Some(1) && check.stdout.contains(reason)).then_some(())
         });
-        assert_eq!(say(node.address(), cure), "OK");
+        assert_eq!(query_text(node.address(), cure), "OK");
     }
 }
 
@@ -297,7 +297,7 @@ fn a_leader_that_rejects_writes_is_not_healthy() {
 fn events_name_no_address_without_a_host() {
     let node = Node::start(&[]);
     let event = wait::until("the election is recorded", || {
-        let events = ask(node.address(), "CLUSTER EVENTS").ok()?;
+        let events = query(node.address(), "CLUSTER EVENTS").ok()?;
         let fields = events.as_slice()?.iter().filter_map(Reply::as_slice).flatten();
         fields.map(text).find(|field| field.contains("leads shard"))
     });
@@ -311,7 +311,7 @@ fn sampled_latency_includes_the_wait_for_the_commit() {
     let cluster = Cluster::start(1, 3, &["--cluster-node-timeout", "5000"]);
     let leader = &cluster.nodes[cluster.leader_of("key")];
     let followers = || cluster.nodes.iter().filter(|node| node.pid() != leader.pid());
-    let mut client = Wire::connect(leader.address()).expect("connect");
+    let mut client = RespConnection::connect(leader.address()).expect("connect");
     wait::until("a sample shows the stall", || {
         followers().for_each(|node| signal(node, "-STOP"));
         client.send(&b"SET key value\r\n".repeat(WRITES)).expect("send");
@@ -359,7 +359,7 @@ impl FaultyCluster {
             (node, proxy)
         };
         let (nodes, proxies) = (0..6).map(start).unzip();
-        FaultyCluster { cluster: Cluster::form(2, nodes), proxies, writes: 0 }
+        FaultyCluster { cluster: Cluster::bootstrap(2, nodes), proxies, writes: 0 }
     }
 
     fn arguments(bus_port: &str) -> [&str; 4] {
@@ -394,7 +394,7 @@ impl FaultyCluster {
 
     fn commit(&self, nodes: &[usize], command: &str) {
         let accepts = |node: &&usize| {
-            let reply = ask(self.cluster.nodes[**node].address(), command);
+            let reply = query(self.cluster.nodes[**node].address(), command);
             reply.is_ok_and(|reply| text(&reply) == "OK")
         };
         wait::until(&format!("{command} commits"), || nodes.iter().find(accepts));
@@ -408,11 +408,11 @@ impl FaultyCluster {
         self.commit(&all, &format!("ACL SETUSER {value}"));
         for node in &self.cluster.nodes {
             wait::until("every replica has the write and the user", || {
-                let mut wire = Wire::connect(node.address()).ok()?;
-                wire.call(&["READONLY"]).ok()?;
-                let mut has = |key| wire.call(&["GET", key]).is_ok_and(|it| text(&it) == value);
+                let mut conn = RespConnection::connect(node.address()).ok()?;
+                conn.call(&["READONLY"]).ok()?;
+                let mut has = |key| conn.call(&["GET", key]).is_ok_and(|it| text(&it) == value);
                 let has_write = Self::KEYS.into_iter().any(&mut has);
-                let user = wire.call(&["ACL", "GETUSER", &value]).ok()?;
+                let user = conn.call(&["ACL", "GETUSER", &value]).ok()?;
                 (has_write && user.as_slice().is_some()).then_some(())
             });
         }
@@ -441,7 +441,7 @@ fn check_agrees_with_ground_truth_under_random_faults() {
         let answering = faults.iter().filter(|(_, fault)| !matches!(fault, Kill | Suspend));
         intact.extend(answering.map(|(node, _)| *node));
         let asked = intact[rng.below(intact.len())];
-        let check = tool("check", &subject.cluster.nodes[asked]);
+        let check = cli_on("check", &subject.cluster.nodes[asked]);
         match check.code {
             Some(0) => {
                 // Every other fault cuts a replica off; no need to wait for the ground truth to time out.

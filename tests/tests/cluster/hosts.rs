@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 use std::net::{SocketAddr, TcpListener};
 
 use quoris_tests::node::Node;
-use quoris_tests::ports::free_row;
-use quoris_tests::tool::cli;
+use quoris_tests::ports::free_port_range;
+use quoris_tests::subprocess::cli;
 use quoris_tests::wait;
-use quoris_tests::wire::{ask, text};
+use quoris_tests::client::{query, text};
 
 use super::writer::{Writer, connect_to};
 
@@ -16,20 +16,20 @@ const SHARDS: usize = 4;
 
 /// Returns the host of each node by shard, leader first.
 fn hosts_of_shards(node: SocketAddr) -> Vec<Vec<String>> {
-    let reply = ask(node, "CLUSTER SLOTS").expect("a reply");
+    let reply = query(node, "CLUSTER SLOTS").expect("a reply");
     let shards = reply.as_slice().expect("it is a list").iter().filter_map(|it| it.as_slice());
     let host = |node: &quoris_resp::Reply| text(&node.as_slice().expect("a node is a list")[0]);
     shards.map(|shard| shard[2..].iter().map(host).collect()).collect()
 }
 
 fn is_alive(address: SocketAddr) -> bool {
-    ask(address, "PING").is_ok_and(|reply| text(&reply) == "PONG")
+    query(address, "PING").is_ok_and(|reply| text(&reply) == "PONG")
 }
 
 #[test]
-fn a_host_may_die_with_all_its_nodes() {
+fn cluster_survives_host_crash() {
     let count = SHARDS as u16;
-    let ports = [free_row(count), free_row(count)];
+    let ports = [free_port_range(count), free_port_range(count)];
     let slow_elections = ["--cluster-node-timeout", "2000"];
     let host = |number| Node::prepare_host(number, ports, count, &slow_elections);
     let mut hosts: Vec<Node> = (1..=HOSTS as u8).map(host).collect();
@@ -68,14 +68,14 @@ fn a_host_may_die_with_all_its_nodes() {
         (leaders.len() == HOSTS).then_some(())
     });
     writer.wait_for_rounds(1);
-    writer.finish().is_all_there_by(connect_to(&addresses));
+    writer.finish().assert_present_via(connect_to(&addresses));
     let status = hosts[0].terminate().expect("send signal");
     assert!(status.success(), "{status}");
 }
 
 #[test]
-fn a_node_that_is_down_leaves_the_others_of_its_process_alone() {
-    let ports = [free_row(2), free_row(2)];
+fn failed_node_does_not_affect_others_on_host() {
+    let ports = [free_port_range(2), free_port_range(2)];
     let mut host = Node::prepare_host(1, ports, 2, &[]);
     let first = host.address();
     let second = SocketAddr::new(first.ip(), first.port() + 1);
@@ -88,14 +88,14 @@ fn a_node_that_is_down_leaves_the_others_of_its_process_alone() {
     drop(in_the_way);
     wait::until("it is started again", || is_alive(second).then_some(()));
 
-    let info = text(&ask(second, "INFO server").expect("a reply"));
+    let info = text(&query(second, "INFO server").expect("a reply"));
     let row = format!("quoris_host_ports:{}-{}\r\n", first.port(), second.port());
     assert!(info.contains(&row), "{info}");
-    assert_eq!(text(&ask(first, "SET here only").expect("a reply")), "OK");
-    assert!(ask(second, "GET here").expect("a reply").is_null(), "each is a cluster by itself");
+    assert_eq!(text(&query(first, "SET here only").expect("a reply")), "OK");
+    assert!(query(second, "GET here").expect("a reply").is_null(), "each is a cluster by itself");
 
     // SHUTDOWN stops only the node that receives it.
-    ask(first, "SHUTDOWN").expect_err("it ends the connection");
+    query(first, "SHUTDOWN").expect_err("it ends the connection");
     wait::until("the node has stopped", || (!is_alive(first)).then_some(()));
     assert!(is_alive(second));
     let status = host.terminate().expect("send signal");

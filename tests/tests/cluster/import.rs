@@ -10,8 +10,8 @@ use quoris_resp::Reply;
 use quoris_tests::cluster::Cluster;
 use quoris_tests::node::Node;
 use quoris_tests::oracle::{Redis, RedisCluster};
-use quoris_tests::tool::cli;
-use quoris_tests::wire::{Wire, ask, text};
+use quoris_tests::subprocess::cli;
+use quoris_tests::client::{RespConnection, query, text};
 use quoris_tests::{binaries, wait};
 
 /// The number of counters that the writer increments.
@@ -23,14 +23,14 @@ const COUNTERS: usize = 50;
 fn write(server: SocketAddr, tag: &str) -> (Receiver<()>, JoinHandle<Vec<i64>>) {
     let ((begun, has_begun), tag) = (channel(), tag.to_owned());
     let writer = spawn(move || {
-        let mut wire = Wire::connect(server).expect("connect");
+        let mut conn = RespConnection::connect(server).expect("connect");
         let mut counted = vec![0; COUNTERS];
         let key = |name: &str| format!("{tag}{name}");
         let (one, other, list, copy) = (key("one"), key("other"), key("list"), key("copy"));
         let (union, z1, z2, scripted) = (key("union"), key("z1"), key("z2"), key("scripted"));
         for round in 1.. {
             for (number, last) in counted.iter_mut().enumerate() {
-                match wire.call(&["INCR", &key(&format!("counter:{number}"))]).expect("a reply")
+                match conn.call(&["INCR", &key(&format!("counter:{number}"))]).expect("a reply")
                 {
                     Reply::Integer(value) => *last = value,
                     Reply::Error(text) => {
@@ -41,7 +41,7 @@ fn write(server: SocketAddr, tag: &str) -> (Receiver<()>, JoinHandle<Vec<i64>>) 
                 }
             }
             let [old, new] = [round - 1, round].map(|round| key(&format!("turn:{}", round % 50)));
-            for words in [
+            for args in [
                 &["RENAME", &old, &new][..],
                 &["MSET", &one, &new, &other, &new],
                 &["SORT", &list, "BY", "nosort", "STORE", &copy],
@@ -49,7 +49,7 @@ fn write(server: SocketAddr, tag: &str) -> (Receiver<()>, JoinHandle<Vec<i64>>) 
                 &["EVAL", "redis.call('SET', KEYS[1], ARGV[1])", "1", &scripted, &new],
             ] {
                 // These writes may already be rejected by the cutover.
-                let _ = wire.call(words).expect("a reply");
+                let _ = conn.call(args).expect("a reply");
             }
             let _ = begun.send(());
         }
@@ -59,46 +59,46 @@ fn write(server: SocketAddr, tag: &str) -> (Receiver<()>, JoinHandle<Vec<i64>>) 
 }
 
 /// Sends a command to the leader that owns its first key.
-fn ask_owner(cluster: &Cluster, db: &str, words: &[&str]) -> Reply {
+fn query_owner(cluster: &Cluster, db: &str, args: &[&str]) -> Reply {
     // Find the leader with a key of the same slot on which GET cannot fail with WRONGTYPE.
-    let tag = words[1].split_once('{').and_then(|(_, rest)| rest.split_once('}'));
-    let tag = tag.map_or(words[1], |(tag, _)| tag);
+    let tag = args[1].split_once('{').and_then(|(_, rest)| rest.split_once('}'));
+    let tag = tag.map_or(args[1], |(tag, _)| tag);
     let leader = cluster.nodes[cluster.leader_of(&format!("{{{tag}}}"))].address();
-    let mut wire = Wire::connect(leader).expect("connect");
-    wire.call(&["SELECT", db]).expect("a reply");
-    wire.call(words).expect("a reply")
+    let mut conn = RespConnection::connect(leader).expect("connect");
+    conn.call(&["SELECT", db]).expect("a reply");
+    conn.call(args).expect("a reply")
 }
 
 /// Asserts that every acknowledged increment was applied exactly once.
-fn has_counted(cluster: &Cluster, tag: &str, counted: &[i64]) {
+fn assert_counters(cluster: &Cluster, tag: &str, counted: &[i64]) {
     for (number, last) in counted.iter().enumerate() {
         let key = format!("{tag}counter:{number}");
-        assert_eq!(text(&ask_owner(cluster, "0", &["GET", &key])), last.to_string(), "{key}");
+        assert_eq!(text(&query_owner(cluster, "0", &["GET", &key])), last.to_string(), "{key}");
     }
 }
 
 fn key_count(servers: impl Iterator<Item = SocketAddr>) -> i64 {
-    servers.filter_map(|it| ask(it, "DBSIZE").expect("a reply").as_integer()).sum()
+    servers.filter_map(|it| query(it, "DBSIZE").expect("a reply").as_integer()).sum()
 }
 
-fn moves_in(redis: &Redis) {
+fn assert_live_import(redis: &Redis) {
     let server = redis.address();
-    let say = |line: &str| ask(server, line).expect("a reply");
+    let send = |line: &str| query(server, line).expect("a reply");
     for number in 0..2000 {
-        let reply = say(&format!("SET key:{number} {number}"));
+        let reply = send(&format!("SET key:{number} {number}"));
         assert_eq!(text(&reply), "OK");
     }
-    say("SET turn:0 0");
-    say("RPUSH list c b a");
-    say("ZADD z1 1 a 2 b");
-    say("ZADD z2 3 b 4 c");
-    say("XADD stream 1-1 field value");
-    say("SET brief x EX 1000000");
-    let mut other = Wire::connect(server).expect("connect");
-    for words in
+    send("SET turn:0 0");
+    send("RPUSH list c b a");
+    send("ZADD z1 1 a 2 b");
+    send("ZADD z2 3 b 4 c");
+    send("XADD stream 1-1 field value");
+    send("SET brief x EX 1000000");
+    let mut other = RespConnection::connect(server).expect("connect");
+    for args in
         [&["SELECT", "5"][..], &["HSET", "hash", "field", "value"], &["SADD", "set", "1", "x"]]
     {
-        other.call(words).expect("a reply");
+        other.call(args).expect("a reply");
     }
     let (has_begun, writer) = write(server, "");
     has_begun.recv().expect("it writes");
@@ -107,14 +107,14 @@ fn moves_in(redis: &Redis) {
     let (old, new) = (server.to_string(), cluster.nodes[1].address().to_string());
     let seen = cli(&["import", &old, &new, "--dry-run"]).success();
     assert!(seen.contains("keys"), "{seen}");
-    let said = cli(&["import", &old, &new, "--cut-over", "--json"]).success();
-    assert!(said.contains("\"cut_over\":true"), "{said}");
+    let output = cli(&["import", &old, &new, "--cut-over", "--json"]).success();
+    assert!(output.contains("\"cut_over\":true"), "{output}");
 
     let counted = writer.join().expect("it ends when the old server takes no more");
-    has_counted(&cluster, "", &counted);
-    let get = |db, words: &[&str]| ask_owner(&cluster, db, words);
-    let mut there = Wire::connect(server).expect("connect");
-    for words in [
+    assert_counters(&cluster, "", &counted);
+    let get = |db, args: &[&str]| query_owner(&cluster, db, args);
+    let mut redis_conn = RespConnection::connect(server).expect("connect");
+    for args in [
         &["GET", "key:1234"][..],
         &["GET", "one"],
         &["GET", "other"],
@@ -123,7 +123,7 @@ fn moves_in(redis: &Redis) {
         &["ZRANGE", "union", "0", "-1", "WITHSCORES"],
         &["XRANGE", "stream", "-", "+"],
     ] {
-        assert_eq!(get("0", words), there.call(words).expect("a reply"), "{words:?}");
+        assert_eq!(get("0", args), redis_conn.call(args).expect("a reply"), "{args:?}");
     }
     assert_eq!(text(&get("5", &["HGET", "hash", "field"])), "value");
     assert!(get("0", &["TTL", "brief"]).as_integer().is_some_and(|left| left > 0));
@@ -135,36 +135,36 @@ fn moves_in(redis: &Redis) {
 }
 
 #[test]
-fn a_part_moves_in_under_other_names() {
+fn import_filters_and_renames_keys() {
     let redis = Redis::start(&[]);
     let server = redis.address();
-    let mut there = Wire::connect(server).expect("connect");
-    for words in [
+    let mut redis_conn = RespConnection::connect(server).expect("connect");
+    for args in [
         &["MSET", "user:1", "a", "user:tmp", "b", "other", "c"][..],
         &["SELECT", "5"],
         &["SET", "user:2", "d"],
     ] {
-        there.call(words).expect("a reply");
+        redis_conn.call(args).expect("a reply");
     }
     let cluster = Cluster::start(1, 1, &["--databases", "16"]);
     let here = cluster.nodes[0].address();
     let part = ["--match", "user:*", "--exclude", "*:tmp", "--rename", "user:=shop:"];
     let (old, new) = (server.to_string(), here.to_string());
     let command = ["import", &old, &new, "--database", "5=0", "--cut-over", "--json"];
-    let said = cli(&[&command[..], &part].concat()).success();
-    assert!(said.contains("\"keys\":2,"), "{said}");
-    assert!(said.contains("\"compared\":2,"), "{said}");
-    let values = ask(here, "MGET shop:1 shop:2").expect("a reply");
+    let output = cli(&[&command[..], &part].concat()).success();
+    assert!(output.contains("\"keys\":2,"), "{output}");
+    assert!(output.contains("\"compared\":2,"), "{output}");
+    let values = query(here, "MGET shop:1 shop:2").expect("a reply");
     assert_eq!(values, Reply::Array(vec![Reply::Bulk("a".into()), Reply::Bulk("d".into())]));
-    assert_eq!(ask(here, "DBSIZE").expect("a reply").as_integer(), Some(2));
+    assert_eq!(query(here, "DBSIZE").expect("a reply").as_integer(), Some(2));
 
     let compare = || {
         let command = ["compare", &old, &new, "--database", "5=0", "--rounds", "1", "--json"];
         cli(&[&command[..], &part].concat())
     };
-    let said = compare().success();
-    assert!(said.contains("\"equal\":2"), "{said}");
-    ask(here, "SET shop:2 changed").expect("a reply");
+    let output = compare().success();
+    assert!(output.contains("\"equal\":2"), "{output}");
+    query(here, "SET shop:2 changed").expect("a reply");
     let differs = compare();
     assert_eq!(differs.code, Some(1), "{differs:?}");
     assert!(differs.stdout.contains("{\"database\":5,\"key\":\"user:2\"}"), "{differs:?}");
@@ -172,37 +172,37 @@ fn a_part_moves_in_under_other_names() {
 
 /// `export` copies the cluster to a Redis server and then streams its changes.
 #[test]
-fn the_way_back_is_kept_open() {
+fn export_keeps_redis_in_sync_for_rollback() {
     let cluster = Cluster::start(2, 1, &["--databases", "16"]);
     let here = cluster.nodes[0].address().to_string();
-    let say = |words: &[&str]| {
-        let leader = cluster.nodes[cluster.leader_of(&format!("{{{}}}", words[1]))].address();
-        let mut wire = Wire::connect(leader).expect("connect");
-        wire.call(words).expect("a reply")
+    let send = |args: &[&str]| {
+        let leader = cluster.nodes[cluster.leader_of(&format!("{{{}}}", args[1]))].address();
+        let mut conn = RespConnection::connect(leader).expect("connect");
+        conn.call(args).expect("a reply")
     };
     for number in 0..1000 {
-        say(&["SET", &format!("key:{number}"), &number.to_string()]);
+        send(&["SET", &format!("key:{number}"), &number.to_string()]);
     }
     let redis = Redis::start(&[]);
-    let (server, there) = (redis.address(), redis.address().to_string());
-    let said = cli(&["export", &here, &there, "--once", "--json"]).success();
-    assert!(said.contains("\"keys\":1000"), "{said}");
-    assert_eq!(text(&ask(server, "GET key:77").expect("a reply")), "77");
-    let refused = cli(&["export", &here, &there, "--once"]);
+    let (server, redis_conn) = (redis.address(), redis.address().to_string());
+    let output = cli(&["export", &here, &redis_conn, "--once", "--json"]).success();
+    assert!(output.contains("\"keys\":1000"), "{output}");
+    assert_eq!(text(&query(server, "GET key:77").expect("a reply")), "77");
+    let refused = cli(&["export", &here, &redis_conn, "--once"]);
     assert_eq!(refused.code, Some(4), "there are keys already: {refused:?}");
-    ask(server, "FLUSHALL").expect("a reply");
+    query(server, "FLUSHALL").expect("a reply");
 
     let mut follow = Command::new(binaries::cli());
-    follow.args(["export", &here, &there]).stderr(Stdio::null()).stdout(Stdio::null());
+    follow.args(["export", &here, &redis_conn]).stderr(Stdio::null()).stdout(Stdio::null());
     let mut follow = follow.spawn().expect("cluster-cli was built");
     wait::until("all keys are there", || {
-        (ask(server, "DBSIZE").ok()?.as_integer() == Some(1000)).then_some(())
+        (query(server, "DBSIZE").ok()?.as_integer() == Some(1000)).then_some(())
     });
-    say(&["SET", "fresh", "1"]);
-    say(&["DEL", "key:77"]);
-    say(&["RPUSH", "key:list", "a", "b"]);
+    send(&["SET", "fresh", "1"]);
+    send(&["DEL", "key:77"]);
+    send(&["RPUSH", "key:list", "a", "b"]);
     wait::until("changes arrive", || {
-        let has = |line: &str, value: &str| text(&ask(server, line).expect("a reply")) == value;
+        let has = |line: &str, value: &str| text(&query(server, line).expect("a reply")) == value;
         let is_equal =
             has("GET fresh", "1") && has("EXISTS key:77", "0") && has("LLEN key:list", "2");
         is_equal.then_some(())
@@ -212,27 +212,27 @@ fn the_way_back_is_kept_open() {
 }
 
 #[test]
-fn an_old_server_moves_in_while_it_is_written_to() {
-    moves_in(&Redis::start(&["--repl-diskless-sync", "no"]));
+fn imports_redis_7_under_write_load() {
+    assert_live_import(&Redis::start(&["--repl-diskless-sync", "no"]));
 }
 
 #[test]
-fn the_newest_server_moves_in_while_it_is_written_to() {
+fn imports_newest_redis_under_write_load() {
     if let Some(redis) = Redis::start_newest(&["--repl-diskless-sync-delay", "0"]) {
-        moves_in(&redis);
+        assert_live_import(&redis);
     }
 }
 
 #[test]
-fn a_redis_cluster_moves_in_while_it_is_written_to() {
+fn imports_redis_cluster_under_write_load() {
     let old = RedisCluster::start();
     let servers = || old.masters.iter().map(Redis::address);
     let tags: Vec<String> = (0..3).map(|master| old.tag_of(master)).collect();
     let mut writers = Vec::new();
     for (server, tag) in servers().zip(&tags) {
-        let mut there = Wire::connect(server).expect("connect");
+        let mut redis_conn = RespConnection::connect(server).expect("connect");
         for number in 0..500 {
-            there.call(&["SET", &format!("{tag}key:{number}"), "x"]).expect("a reply");
+            redis_conn.call(&["SET", &format!("{tag}key:{number}"), "x"]).expect("a reply");
         }
         for (kind, name, values) in [
             ("SET", "turn:0", &["0"][..]),
@@ -240,7 +240,7 @@ fn a_redis_cluster_moves_in_while_it_is_written_to() {
             ("ZADD", "z1", &["1", "a"]),
         ] {
             let key = format!("{tag}{name}");
-            let reply = there.call(&[&[kind, &key], values].concat()).expect("a reply");
+            let reply = redis_conn.call(&[&[kind, &key], values].concat()).expect("a reply");
             assert!(reply.as_error().is_none(), "{reply:?}");
         }
         let (has_begun, writer) = write(server, tag);
@@ -249,24 +249,24 @@ fn a_redis_cluster_moves_in_while_it_is_written_to() {
     }
     let cluster = Cluster::start(2, 1, &[]);
     let (from, to) = (old.masters[1].address().to_string(), cluster.nodes[0].address().to_string());
-    let said = cli(&["import", &from, &to, "--cut-over", "--json"]).success();
-    assert!(said.contains("\"cut_over\":true"), "{said}");
+    let output = cli(&["import", &from, &to, "--cut-over", "--json"]).success();
+    assert!(output.contains("\"cut_over\":true"), "{output}");
     for (writer, tag) in writers.into_iter().zip(&tags) {
-        has_counted(&cluster, tag, &writer.join().expect("it ends when its server takes no more"));
+        assert_counters(&cluster, tag, &writer.join().expect("it ends when its server takes no more"));
     }
     let here = key_count(cluster.nodes.iter().map(Node::address));
     assert_eq!(here, key_count(servers()), "there is no key too many");
 }
 
 #[test]
-fn exchanged_databases_arrive_where_they_are() {
+fn import_follows_swapdb() {
     let redis = Redis::start(&[]);
     let server = redis.address();
-    let mut there = Wire::connect(server).expect("connect");
-    let mut say = |words: &[&str]| there.call(words).expect("a reply");
-    say(&["MSET", "both", "0", "only-0", "0"]);
-    say(&["SELECT", "1"]);
-    say(&["MSET", "both", "1", "only-1", "1"]);
+    let mut redis_conn = RespConnection::connect(server).expect("connect");
+    let mut send = |args: &[&str]| redis_conn.call(args).expect("a reply");
+    send(&["MSET", "both", "0", "only-0", "0"]);
+    send(&["SELECT", "1"]);
+    send(&["MSET", "both", "1", "only-1", "1"]);
     let cluster = Cluster::start(1, 1, &["--databases", "16"]);
     let here = cluster.nodes[0].address();
     let mut follow = Command::new(binaries::cli());
@@ -274,15 +274,15 @@ fn exchanged_databases_arrive_where_they_are() {
     let mut follow =
         follow.stderr(Stdio::null()).stdout(Stdio::null()).spawn().expect("it was built");
     wait::until("all keys are there", || (key_count([here].into_iter()) == 2).then_some(()));
-    say(&["SWAPDB", "0", "1"]);
+    send(&["SWAPDB", "0", "1"]);
     // This key moved from database 0 with the swap, so the importer must delete it from the right
     // one.
-    say(&["DEL", "only-0"]);
-    say(&["SET", "last", "1"]);
-    let mut wire = Wire::connect(here).expect("connect");
+    send(&["DEL", "only-0"]);
+    send(&["SET", "last", "1"]);
+    let mut conn = RespConnection::connect(here).expect("connect");
     let mut keys = |db: &str| {
-        wire.call(&["SELECT", db]).expect("a reply");
-        let found = wire.call(&["KEYS", "*"]).expect("a reply");
+        conn.call(&["SELECT", db]).expect("a reply");
+        let found = conn.call(&["KEYS", "*"]).expect("a reply");
         let mut found: Vec<String> = found.as_slice().expect("an array").iter().map(text).collect();
         found.sort_unstable();
         found
@@ -290,13 +290,13 @@ fn exchanged_databases_arrive_where_they_are() {
     wait::until("both are as they are there", || {
         (keys("0") == ["both", "only-1"] && keys("1") == ["both", "last"]).then_some(())
     });
-    assert_eq!(text(&ask(here, "GET both").expect("a reply")), "1");
+    assert_eq!(text(&query(here, "GET both").expect("a reply")), "1");
     follow.kill().expect("a child process");
     follow.wait().expect("a child process");
 }
 
 #[test]
-fn what_cannot_be_followed_is_refused() {
+fn import_rejects_replica_or_unauthenticated_source() {
     let cluster = Cluster::start(1, 1, &[]);
     let new = cluster.nodes[0].address().to_string();
     let master = Redis::start(&["--requirepass", "secret"]);
@@ -307,5 +307,5 @@ fn what_cannot_be_followed_is_refused() {
     assert!(refused.stderr.contains(&format!("specify its master, 127.0.0.1:{port}")), "{refused:?}");
     let refused = cli(&["import", &master.address().to_string(), &new]);
     assert_eq!(refused.code, Some(3), "it wants a password: {refused:?}");
-    assert_eq!(text(&ask(cluster.nodes[0].address(), "DBSIZE").expect("a reply")), "0");
+    assert_eq!(text(&query(cluster.nodes[0].address(), "DBSIZE").expect("a reply")), "0");
 }

@@ -7,9 +7,9 @@ use std::process::Command;
 
 use quoris_tests::cluster::Cluster;
 use quoris_tests::node::Node;
-use quoris_tests::tool::cli;
+use quoris_tests::subprocess::cli;
 use quoris_tests::wait;
-use quoris_tests::wire::{Wire, ask, say, text};
+use quoris_tests::client::{RespConnection, query, query_text, text};
 
 use super::wiped::lost_writes;
 
@@ -25,14 +25,14 @@ fn shard(arguments: &[&str]) -> (Cluster, [usize; 3]) {
 fn set(cluster: &Cluster, value: &str) {
     wait::until("the write is acknowledged", || {
         let leader = cluster.nodes[cluster.leader_of("key")].address();
-        (text(&ask(leader, &format!("SET key {value}")).ok()?) == "OK").then_some(())
+        (text(&query(leader, &format!("SET key {value}")).ok()?) == "OK").then_some(())
     });
 }
 
 fn read_from_replica(node: &Node) -> Option<String> {
-    let mut wire = Wire::connect(node.address()).ok()?;
-    wire.call(&["READONLY"]).ok()?;
-    Some(text(&wire.call(&["GET", "key"]).ok()?))
+    let mut conn = RespConnection::connect(node.address()).ok()?;
+    conn.call(&["READONLY"]).ok()?;
+    Some(text(&conn.call(&["GET", "key"]).ok()?))
 }
 
 fn wait_for_value(node: &Node, value: &str) {
@@ -44,7 +44,7 @@ fn copy(from: &Path, to: &Path) {
 }
 
 /// Keeps a copy of the data directory for [`roll_back`].
-fn remember(node: &Node) {
+fn save_copy(node: &Node) {
     let _ = fs::remove_dir_all(node.dir().join("old"));
     copy(&node.data(), &node.dir().join("old"));
 }
@@ -73,11 +73,11 @@ fn truncate_newest_segment(node: &Node) {
 }
 
 /// C misses a write; A and B acknowledge it; B loses it; B and C must not elect a leader.
-fn survives(cluster: &mut Cluster, value: &str, damage: impl Fn(&Node)) {
+fn assert_no_lost_write(cluster: &mut Cluster, value: &str, damage: impl Fn(&Node)) {
     let a = cluster.leader_of("key");
     let (b, c) = ((a + 1) % 3, (a + 2) % 3);
     cluster.nodes[c].kill();
-    remember(&cluster.nodes[b]);
+    save_copy(&cluster.nodes[b]);
     set(cluster, value);
     cluster.nodes[a].kill();
     cluster.nodes[b].kill();
@@ -88,22 +88,22 @@ fn survives(cluster: &mut Cluster, value: &str, damage: impl Fn(&Node)) {
     cluster.nodes[b].restart();
     cluster.nodes[c].restart();
     // A request waits for several election timeouts before it gets this answer.
-    let refusal = say(cluster.nodes[c].address(), "SET key overwritten");
+    let refusal = query_text(cluster.nodes[c].address(), "SET key overwritten");
     assert!(refusal.starts_with("CLUSTERDOWN") || refusal.starts_with("MOVED"), "{refusal}");
-    assert!(say(cluster.nodes[b].address(), "INFO replication").contains("quoris_role:recovering"));
+    assert!(query_text(cluster.nodes[b].address(), "INFO replication").contains("quoris_role:recovering"));
     assert!(cluster.leaders().is_empty());
 
     cluster.nodes[a].restart();
     wait_for_value(&cluster.nodes[b], value);
-    cluster.wait_until_whole();
+    cluster.wait_until_healthy();
 }
 
 #[test]
 fn a_node_without_its_log_does_not_vote_until_it_has_caught_up() {
     let (mut cluster, _) = shard(&[]);
-    survives(&mut cluster, "first", remove_log);
-    survives(&mut cluster, "second", |node| roll_back(node, "aof"));
-    survives(&mut cluster, "third", truncate_newest_segment);
+    assert_no_lost_write(&mut cluster, "first", remove_log);
+    assert_no_lost_write(&mut cluster, "second", |node| roll_back(node, "aof"));
+    assert_no_lost_write(&mut cluster, "third", truncate_newest_segment);
     // Any two nodes can elect a leader again.
     let leader = cluster.leader_of("key");
     cluster.nodes[leader].kill();
@@ -113,10 +113,10 @@ fn a_node_without_its_log_does_not_vote_until_it_has_caught_up() {
 #[test]
 fn rolled_back_metadata_is_detected_in_both_groups() {
     let (mut cluster, [leader, follower, _]) = shard(&[]);
-    remember(&cluster.nodes[follower]);
+    save_copy(&cluster.nodes[follower]);
     // An election changes the shard's vote, and the new leader is recorded in the topology's log.
     let epoch = |node: &Node| {
-        say(node.address(), "CLUSTER INFO")
+        query_text(node.address(), "CLUSTER INFO")
             .lines()
             .find(|line| line.starts_with("cluster_current_epoch"))
             .map(str::to_owned)
@@ -141,7 +141,7 @@ fn rolled_back_metadata_is_detected_in_both_groups() {
 fn the_leader_reveals_a_rollback_of_the_whole_directory() {
     let (mut cluster, [_, follower, other]) = shard(&[]);
     cluster.nodes[follower].kill();
-    remember(&cluster.nodes[follower]);
+    save_copy(&cluster.nodes[follower]);
     cluster.nodes[follower].restart();
     cluster.nodes[other].kill();
     set(&cluster, "value");
@@ -157,27 +157,27 @@ fn a_member_without_its_formation_file_refuses_to_start() {
     let mut cluster = Cluster::start(2, 1, &ARGUMENTS);
     cluster.nodes[0].kill();
     fs::remove_file(cluster.nodes[0].data().join("formation")).expect("it exists");
-    let ended = cluster.nodes[0].run_to_end();
-    assert!(ended.stderr.contains("formation: missing"), "{ended:#?}");
+    let result = cluster.nodes[0].run_until_exit();
+    assert!(result.stderr.contains("formation: missing"), "{result:#?}");
 }
 
 #[test]
 fn a_single_node_refuses_to_start_until_the_loss_is_accepted() {
     let mut node = Node::start(&[]);
-    assert_eq!(say(node.address(), "SET key old"), "OK");
-    remember(&node);
-    assert_eq!(say(node.address(), "SET key new"), "OK");
+    assert_eq!(query_text(node.address(), "SET key old"), "OK");
+    save_copy(&node);
+    assert_eq!(query_text(node.address(), "SET key new"), "OK");
     node.kill();
     let damages: [fn(&Node); 2] = [remove_log, |node| roll_back(node, "aof")];
     for damage in damages {
         damage(&node);
-        let ended = node.run_to_end();
-        assert_eq!(ended.code, Some(1), "{ended:#?}");
-        assert!(ended.stderr.contains("state has been lost"), "{ended:#?}");
+        let result = node.run_until_exit();
+        assert_eq!(result.code, Some(1), "{result:#?}");
+        assert!(result.stderr.contains("state has been lost"), "{result:#?}");
     }
     cli(&["repair", "--accept-loss", &node.data().to_string_lossy()]).success();
     node.restart();
-    assert_eq!(say(node.address(), "GET key"), "old");
+    assert_eq!(query_text(node.address(), "GET key"), "old");
 }
 
 #[test]
@@ -186,7 +186,7 @@ fn writes_that_the_majority_has_lost_are_preserved_across_a_restart() {
     set(&cluster, "kept");
     for follower in followers {
         wait_for_value(&cluster.nodes[follower], "kept");
-        remember(&cluster.nodes[follower]);
+        save_copy(&cluster.nodes[follower]);
     }
     for number in 0..20 {
         set(&cluster, &format!("lost-{number}"));

@@ -11,18 +11,18 @@ mod bus;
 mod clocks;
 mod crashes;
 mod failover;
-mod followers;
+mod redis_replicas;
 mod health;
 mod hosts;
 mod import;
 mod interop;
-mod journal;
+mod events;
 mod lost_state;
-mod members;
-mod moving;
-mod operate;
-mod power;
-mod readers;
+mod membership;
+mod resharding;
+mod controller;
+mod power_loss;
+mod redis_rs;
 mod recovery;
 mod redirects;
 mod repair;
@@ -34,13 +34,13 @@ mod telemetry;
 mod users;
 mod versions;
 mod views;
-mod waiting;
+mod blocking;
 mod wiped;
 mod writer;
 
 use quoris_tests::cluster::Cluster;
-use quoris_tests::shared::Shared;
+use quoris_tests::shared::SharedCluster;
 
 /// Three shards of three nodes. The long node timeout avoids spurious elections on a loaded
 /// machine.
-static CLUSTER: Shared = Shared::new(|| Cluster::start(3, 3, &["--cluster-node-timeout", "2000"]));
+static CLUSTER: SharedCluster = SharedCluster::new(|| Cluster::start(3, 3, &["--cluster-node-timeout", "2000"]));

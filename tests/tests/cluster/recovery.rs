@@ -13,13 +13,13 @@ use quoris_engine::Rng;
 use quoris_resp::{Reply, encode_command};
 use quoris_tests::cluster::Cluster;
 use quoris_tests::node::Node;
-use quoris_tests::tool::{Ended, cli};
-use quoris_tests::wire::{Wire, ask, info, say, text};
-use quoris_tests::{moves, wait};
+use quoris_tests::subprocess::{ProcessOutput, cli};
+use quoris_tests::client::{RespConnection, query, info, query_text, text};
+use quoris_tests::{migration, wait};
 use serde_json::Value;
 use tempfile::TempDir;
 
-use crate::backup::{now_ms, written};
+use crate::backup::{now_ms, format_time};
 
 /// String values by database and key.
 type Model = BTreeMap<(u16, String), String>;
@@ -48,12 +48,12 @@ impl Files {
         cli(&["backup", &self.path(name), &address(node)]).success();
     }
 
-    fn restore(&self, name: &str, target: &Node, until_ms: Option<i64>, more: &[&str]) -> Ended {
+    fn restore(&self, name: &str, target: &Node, until_ms: Option<i64>, more: &[&str]) -> ProcessOutput {
         let (backup, archive, target) = (self.path(name), self.path("archive"), address(target));
-        let until = until_ms.map(written);
-        let mut words = vec!["restore", &backup, &target];
-        words.extend(until.iter().flat_map(|until| ["--until", until, "--archive", &archive]));
-        cli(&[&words, more].concat())
+        let until = until_ms.map(format_time);
+        let mut args = vec!["restore", &backup, &target];
+        args.extend(until.iter().flat_map(|until| ["--until", until, "--archive", &archive]));
+        cli(&[&args, more].concat())
     }
 
     fn manifest(&self, name: &str) -> Value {
@@ -66,12 +66,12 @@ fn address(node: &Node) -> String {
 }
 
 /// Sends an idempotent command to whichever node accepts it.
-fn call(nodes: &[Node], db: u16, words: &[&str]) -> Reply {
-    wait::until(&format!("{} is accepted", words[0]), || {
+fn call(nodes: &[Node], db: u16, args: &[&str]) -> Reply {
+    wait::until(&format!("{} is accepted", args[0]), || {
         nodes.iter().filter(|node| node.pid().is_some()).find_map(|node| {
-            let mut wire = Wire::connect(node.address()).ok()?;
-            wire.call(&["SELECT", &db.to_string()]).ok().filter(|it| it.as_error().is_none())?;
-            wire.call(words).ok().filter(|reply| reply.as_error().is_none())
+            let mut conn = RespConnection::connect(node.address()).ok()?;
+            conn.call(&["SELECT", &db.to_string()]).ok().filter(|it| it.as_error().is_none())?;
+            conn.call(args).ok().filter(|reply| reply.as_error().is_none())
         })
     })
 }
@@ -86,10 +86,10 @@ fn fill(nodes: &[Node], count: usize, value: &str) -> Model {
     let mut missing = vec![true; count];
     wait::until("all keys are set", || {
         for node in nodes {
-            let mut wire = Wire::connect(node.address()).ok()?;
-            wire.send(&requests).ok()?;
+            let mut conn = RespConnection::connect(node.address()).ok()?;
+            conn.send(&requests).ok()?;
             for is_missing in &mut missing {
-                *is_missing &= wire.reply().ok()?.as_error().is_some();
+                *is_missing &= conn.reply().ok()?.as_error().is_some();
             }
         }
         (!missing.contains(&true)).then_some(())
@@ -99,18 +99,18 @@ fn fill(nodes: &[Node], count: usize, value: &str) -> Model {
 
 /// The strings in the first two databases of a node that owns all slots.
 fn contents(node: &Node) -> Model {
-    let (mut wire, mut model) = (Wire::connect(node.address()).unwrap(), Model::new());
+    let (mut conn, mut model) = (RespConnection::connect(node.address()).unwrap(), Model::new());
     for db in 0..2 {
-        wire.call(&["SELECT", &db.to_string()]).unwrap();
-        for key in wire.call(&["KEYS", "*"]).unwrap().as_slice().unwrap() {
-            model.insert((db, text(key)), text(&wire.call(&["GET", &text(key)]).unwrap()));
+        conn.call(&["SELECT", &db.to_string()]).unwrap();
+        for key in conn.call(&["KEYS", "*"]).unwrap().as_slice().unwrap() {
+            model.insert((db, text(key)), text(&conn.call(&["GET", &text(key)]).unwrap()));
         }
     }
     model
 }
 
 fn key_count(nodes: &[Node]) -> i64 {
-    nodes.iter().map(|node| ask(node.address(), "DBSIZE").unwrap().as_integer().unwrap()).sum()
+    nodes.iter().map(|node| query(node.address(), "DBSIZE").unwrap().as_integer().unwrap()).sum()
 }
 
 /// The current time. All later writes have later timestamps.
@@ -124,8 +124,8 @@ fn point_in_time(cluster: &Cluster) -> i64 {
 }
 
 /// Runs a `cluster-cli` command that changes the topology.
-fn change(cluster: &Cluster, words: &[&str]) -> Ended {
-    cli(&[words, &["--yes", "-n", &address(&cluster.nodes[0])]].concat())
+fn change(cluster: &Cluster, args: &[&str]) -> ProcessOutput {
+    cli(&[args, &["--yes", "-n", &address(&cluster.nodes[0])]].concat())
 }
 
 fn add_shard(cluster: &mut Cluster, node: Node) {
@@ -133,8 +133,8 @@ fn add_shard(cluster: &mut Cluster, node: Node) {
     cluster.nodes.push(node);
 }
 
-fn assert_refused(ended: &Ended, expected: &str, target: &Node) {
-    assert!(ended.code == Some(4) && ended.stderr.contains(expected), "{expected}: {ended:#?}");
+fn assert_refused(result: &ProcessOutput, expected: &str, target: &Node) {
+    assert!(result.code == Some(4) && result.stderr.contains(expected), "{expected}: {result:#?}");
     assert_eq!(contents(target), Model::new());
 }
 
@@ -153,7 +153,7 @@ fn wait_until_archived(node: &Node) {
 #[test]
 fn point_in_time_recovery_follows_added_and_removed_shards() {
     let files = Files::new();
-    let mut cluster = Cluster::of(1, vec![files.archiving_node()]);
+    let mut cluster = Cluster::from_nodes(1, vec![files.archiving_node()]);
     let first = fill(&cluster.nodes, 1000, "first");
     files.backup("backup", &cluster.nodes[0]);
     add_shard(&mut cluster, files.archiving_node());
@@ -169,16 +169,16 @@ fn point_in_time_recovery_follows_added_and_removed_shards() {
     cluster.nodes.swap(0, 1);
     change(&cluster, &["remove-shard", &address(&cluster.nodes[1])]).success();
     cluster.nodes.pop();
-    assert_eq!(say(target.address(), "FLUSHALL"), "OK");
+    assert_eq!(query_text(target.address(), "FLUSHALL"), "OK");
     let (backup, archive) = (files.path("backup"), files.path("archive"));
     cli(&["restore", &backup, &address(&target), "--until", "0s", "--archive", &archive]).success();
     assert!(contents(&target) == second);
 }
 
 #[test]
-fn an_incomplete_archive_is_refused_before_anything_is_written() {
+fn incomplete_archive_is_rejected_before_writing() {
     let files = Files::new();
-    let mut cluster = Cluster::of(1, vec![files.archiving_node()]);
+    let mut cluster = Cluster::from_nodes(1, vec![files.archiving_node()]);
     files.backup("backup", &cluster.nodes[0]);
     add_shard(&mut cluster, files.archiving_node());
     let mut model = Model::new();
@@ -187,7 +187,7 @@ fn an_incomplete_archive_is_refused_before_anything_is_written() {
         cluster.nodes.iter().for_each(wait_until_archived);
     }
     let until = point_in_time(&cluster);
-    let added = say(cluster.nodes[1].address(), "CLUSTER MYSHARDID");
+    let added = query_text(cluster.nodes[1].address(), "CLUSTER MYSHARDID");
     for node in &mut cluster.nodes {
         node.terminate().unwrap();
     }
@@ -216,9 +216,9 @@ fn an_incomplete_archive_is_refused_before_anything_is_written() {
     fs::rename(&aside, last).unwrap();
 
     // Another cluster, which shares the archive directory.
-    let other = Cluster::of(1, vec![files.archiving_node()]);
+    let other = Cluster::from_nodes(1, vec![files.archiving_node()]);
     files.backup("other", &other.nodes[0]);
-    let shard = say(other.nodes[0].address(), "CLUSTER MYSHARDID");
+    let shard = query_text(other.nodes[0].address(), "CLUSTER MYSHARDID");
     let other_until = point_in_time(&other);
     drop(other);
     let _ = fs::remove_dir_all(Path::new(&archive).join(shard));
@@ -226,7 +226,7 @@ fn an_incomplete_archive_is_refused_before_anything_is_written() {
     assert_refused(&foreign, "another cluster", &target);
 
     let verify = ["backup", "verify", &files.path("backup"), "--archive", &archive, "--until"];
-    cli(&[&verify[..], &[&written(until)]].concat()).success();
+    cli(&[&verify[..], &[&format_time(until)]].concat()).success();
     let partial = files.restore("backup", &target, Some(until + 3_600_000), &["--allow-partial"]);
     assert_eq!(partial.code, Some(5), "{partial:#?}");
     assert_eq!(contents(&target), model);
@@ -264,10 +264,10 @@ fn proxy(
 }
 
 #[test]
-fn a_backup_starts_over_if_a_migration_finishes_before_its_snapshots() {
+fn backup_restarts_if_migration_finishes_before_snapshots() {
     let (files, listener) = (Files::new(), TcpListener::bind("127.0.0.1:0").unwrap());
     let port = listener.local_addr().unwrap().port().to_string();
-    let mut cluster = Cluster::of(1, vec![Node::start(&["--cluster-announce-port", &port])]);
+    let mut cluster = Cluster::from_nodes(1, vec![Node::start(&["--cluster-announce-port", &port])]);
     let pauses = proxy(listener, cluster.nodes[0].address(), b"\r\nBACKUP\r\n");
     let model = fill(&cluster.nodes, 1000, "value");
     let (dir, seed) = (files.path("backup"), address(&cluster.nodes[0]));
@@ -326,7 +326,7 @@ fn verify_and_restore_reject_a_damaged_backup() {
 #[test]
 fn values_beyond_the_request_limits_are_restored() {
     let (files, source) = (Files::new(), [Node::start(&[])]);
-    let write = |words: &[&str]| call(&source, 3, words);
+    let write = |args: &[&str]| call(&source, 3, args);
     for number in 0..6 {
         let element = &format!("{number}{}", "x".repeat(400 << 10));
         write(&["APPEND", "string", element]);
@@ -346,7 +346,7 @@ fn values_beyond_the_request_limits_are_restored() {
     let limits = ["--proto-max-bulk-len", "1mb", "--client-query-buffer-limit", "1mb"];
     let target = Cluster::start(2, 1, &limits);
     files.restore("backup", &target.nodes[0], None, &[]).success();
-    for query in [
+    for command in [
         "GET string",
         "LRANGE a}{list 0 -1",
         "SMEMBERS set",
@@ -359,8 +359,8 @@ fn values_beyond_the_request_limits_are_restored() {
         "XPENDING stream group",
         "PTTL string",
     ] {
-        let words: Vec<&str> = query.split(' ').collect();
-        assert!(call(&target.nodes, 3, &words) == call(&source, 3, &words), "{query}");
+        let args: Vec<&str> = command.split(' ').collect();
+        assert!(call(&target.nodes, 3, &args) == call(&source, 3, &args), "{command}");
     }
     let keys = |node| call(std::slice::from_ref(node), 3, &["DBSIZE"]).as_integer().unwrap();
     assert_eq!(target.nodes.iter().map(keys).sum::<i64>(), 6, "no chunks are left");
@@ -369,7 +369,7 @@ fn values_beyond_the_request_limits_are_restored() {
 #[test]
 fn users_roles_functions_and_settings_are_restored() {
     let files = Files::new();
-    let source = Cluster::of(1, vec![files.archiving_node()]);
+    let source = Cluster::from_nodes(1, vec![files.archiving_node()]);
     let run = |line: &str| call(&source.nodes, 0, &line.split(' ').collect::<Vec<_>>());
     run("ACL SETROLE reader +get ~app:* &news");
     run("ACL SETUSER alice on >secret role=reader (+set ~own:*)");
@@ -379,9 +379,9 @@ fn users_roles_functions_and_settings_are_restored() {
     files.backup("backup", &source.nodes[0]);
 
     let target = Cluster::start(2, 1, &[]);
-    assert_eq!(say(target.nodes[0].address(), "ACL SETROLE reader +@all ~*"), "OK");
+    assert_eq!(query_text(target.nodes[0].address(), "ACL SETROLE reader +@all ~*"), "OK");
     files.restore("backup", &target.nodes[0], None, &[]).success();
-    for query in [
+    for command in [
         "ACL LIST",
         "FUNCTION LIST",
         "CONFIG GET hash-max-listpack-entries",
@@ -389,7 +389,7 @@ fn users_roles_functions_and_settings_are_restored() {
         "CONFIG GET slowlog-max-len",
     ] {
         for node in &target.nodes {
-            assert_eq!(ask(node.address(), query).unwrap(), run(query), "{query}");
+            assert_eq!(query(node.address(), command).unwrap(), run(command), "{command}");
         }
     }
 
@@ -403,20 +403,20 @@ fn users_roles_functions_and_settings_are_restored() {
     let restored = files.restore("backup", &target, Some(until), &["-a", "target"]);
     assert!(restored.stderr.contains("user default was not restored"), "{restored:#?}");
     restored.success();
-    assert_eq!(say(target.address(), "AUTH alice rotated"), "OK");
-    assert_eq!(say(target.address(), "AUTH target"), "OK");
+    assert_eq!(query_text(target.address(), "AUTH alice rotated"), "OK");
+    assert_eq!(query_text(target.address(), "AUTH target"), "OK");
 
     // A target without a password gets that of the backup.
     run("ACL SETUSER default resetpass >source");
     cli(&["backup", &files.path("locked"), &address(&source.nodes[0]), "-a", "source"]).success();
     let target = Node::start(&[]);
     files.restore("locked", &target, None, &[]).success();
-    assert!(say(target.address(), "DBSIZE").starts_with("NOAUTH"));
-    assert_eq!(say(target.address(), "AUTH source"), "OK");
+    assert!(query_text(target.address(), "DBSIZE").starts_with("NOAUTH"));
+    assert_eq!(query_text(target.address(), "AUTH source"), "OK");
 }
 
 #[test]
-fn a_restore_fails_if_the_target_evicts_keys() {
+fn restore_fails_if_target_evicts_keys() {
     let (files, source) = (Files::new(), [Node::start(&[])]);
     fill(&source, 200, &"x".repeat(100 << 10));
     files.backup("backup", &source[0]);
@@ -427,7 +427,7 @@ fn a_restore_fails_if_the_target_evicts_keys() {
 }
 
 #[test]
-fn a_restore_survives_a_migration_and_the_loss_of_its_node() {
+fn restore_survives_migration_and_node_loss() {
     let (files, source) = (Files::new(), [Node::start(&[])]);
     fill(&source, 4000, &"x".repeat(2 << 10));
     call(&source, 0, &["SET", "large", &"y".repeat(6 << 20)]);
@@ -437,12 +437,12 @@ fn a_restore_survives_a_migration_and_the_loss_of_its_node() {
     let leader = target.leader_of("key");
     let (backup, seed) = (files.path("backup"), address(&target.nodes[leader]));
     let restore = thread::spawn(move || cli(&["restore", &backup, &seed]));
-    let keys = |node: &Node| ask(node.address(), "DBSIZE").ok()?.as_integer();
+    let keys = |node: &Node| query(node.address(), "DBSIZE").ok()?.as_integer();
     wait::until("keys arrive", || (keys(&target.nodes[leader])? > 0).then_some(()));
-    moves::begin(&target, "0 8000", 3);
+    migration::start_migration(&target, "0 8000", 3);
     target.nodes[leader].kill();
     restore.join().unwrap().success();
-    moves::wait_until_moved(&target);
+    migration::wait_until_moved(&target);
     wait::until("all keys are there", || {
         let counts = target.leaders().into_iter().map(|at| keys(&target.nodes[at]));
         (counts.sum::<Option<i64>>()? == 4001).then_some(())
@@ -476,7 +476,7 @@ struct Scenario {
 impl Scenario {
     fn start(seed: u64) -> Scenario {
         let files = Files::new();
-        let mut cluster = Cluster::of(1, vec![files.archiving_node()]);
+        let mut cluster = Cluster::from_nodes(1, vec![files.archiving_node()]);
         cluster.join(files.archiving_node(), "");
         let (model, backups, points) = Default::default();
         Scenario { rng: Rng::new(seed), files, cluster, model, backups, points }
@@ -497,7 +497,7 @@ impl Scenario {
         }
         let target = Node::start(&[]);
         let check = |backup: usize, until: Option<i64>, expected: &Model| {
-            assert_eq!(say(target.address(), "FLUSHALL"), "OK");
+            assert_eq!(query_text(target.address(), "FLUSHALL"), "OK");
             self.files.restore(&backup.to_string(), &target, until, &[]).success();
             assert_eq!(&contents(&target), expected, "backup {backup} until {until:?}");
         };
@@ -562,11 +562,11 @@ impl Scenario {
     }
 
     /// Topology changes are refused while the previous one is being cleaned up.
-    fn retry(&self, words: &[&str]) {
-        wait::until(words[0], || {
-            let ended = change(&self.cluster, words);
-            assert!(matches!(ended.code, Some(0 | 4)), "{ended:#?}");
-            (ended.code == Some(0)).then_some(())
+    fn retry(&self, args: &[&str]) {
+        wait::until(args[0], || {
+            let result = change(&self.cluster, args);
+            assert!(matches!(result.code, Some(0 | 4)), "{result:#?}");
+            (result.code == Some(0)).then_some(())
         });
     }
 
@@ -575,7 +575,7 @@ impl Scenario {
         let rate = |nodes: &[Node], rate: u64| {
             for node in nodes {
                 let line = format!("CONFIG SET migration-max-bytes-per-sec {rate}");
-                assert_eq!(say(node.address(), &line), "OK");
+                assert_eq!(query_text(node.address(), &line), "OK");
             }
         };
         rate(&self.cluster.nodes, 100);
@@ -587,12 +587,12 @@ impl Scenario {
         self.backup();
         self.point();
         if self.below(2) == 0 {
-            say(self.cluster.nodes[0].address(), "CLUSTER CANCELSLOTMIGRATIONS");
+            query_text(self.cluster.nodes[0].address(), "CLUSTER CANCELSLOTMIGRATIONS");
         }
         rate(&self.cluster.nodes, 0);
         self.backup();
         wait::until("the migrations have ended", || {
-            let jobs = moves::jobs(self.cluster.nodes[0].address());
+            let jobs = migration::jobs(self.cluster.nodes[0].address());
             let mut states = jobs.iter().flatten().filter(|(name, _)| name == "state");
             states.all(|(_, state)| state == "moved" || state == "cancelled").then_some(())
         });
@@ -600,25 +600,25 @@ impl Scenario {
 }
 
 #[test]
-fn a_restore_fails_if_two_keys_would_get_the_same_name() {
+fn restore_fails_on_rename_collision() {
     let (files, source) = (Files::new(), Node::start(&[]));
-    assert_eq!(say(source.address(), "MSET a:1 first b:1 second"), "OK");
+    assert_eq!(query_text(source.address(), "MSET a:1 first b:1 second"), "OK");
     files.backup("backup", &source);
     let collided = files.restore("backup", &Node::start(&[]), None, &["--rename", "a:=b:"]);
     assert_eq!(collided.code, Some(5), "{collided:#?}");
     assert!(collided.stderr.contains("would both become b:1"), "{collided:#?}");
     let target = Node::start(&[]);
     files.restore("backup", &target, None, &["--rename", "a:=b:", "--rename", "b:=a:"]).success();
-    assert_eq!(say(target.address(), "GET b:1"), "first");
+    assert_eq!(query_text(target.address(), "GET b:1"), "first");
 }
 
 #[test]
-fn a_standalone_node_still_serves_after_restoring_a_cluster_backup() {
+fn standalone_node_serves_after_restoring_cluster_backup() {
     let files = Files::new();
     let source = Cluster::start(2, 1, &["--cluster-require-join", "yes"]);
     call(&source.nodes, 0, &["SET", "key", "value"]);
     files.backup("backup", &source.nodes[0]);
     let target = Node::start(&[]);
     files.restore("backup", &target, None, &[]).success();
-    assert_eq!(say(target.address(), "GET key"), "value");
+    assert_eq!(query_text(target.address(), "GET key"), "value");
 }

@@ -3,7 +3,7 @@
 use quoris_resp::Reply;
 use quoris_tests::cluster::Cluster;
 use quoris_tests::wait;
-use quoris_tests::wire::{Wire, ask, text};
+use quoris_tests::client::{RespConnection, query, text};
 
 use super::CLUSTER;
 
@@ -12,15 +12,15 @@ const FOO: (&str, u16) = ("foo", 12182);
 const BAR: (&str, u16) = ("bar", 5061);
 const HELLO: (&str, u16) = ("hello", 866);
 
-fn wire(cluster: &Cluster, node: usize) -> Wire {
-    Wire::connect(cluster.nodes[node].address()).expect("connect")
+fn connect(cluster: &Cluster, node: usize) -> RespConnection {
+    RespConnection::connect(cluster.nodes[node].address()).expect("connect")
 }
 
 /// Sends an inline request and returns the raw reply.
 fn raw(cluster: &Cluster, node: usize, request: &str) -> String {
-    let mut wire = wire(cluster, node);
-    wire.send(format!("{request}\r\nQUIT\r\n").as_bytes()).expect("send");
-    let received = wire.read_to_end().expect("a reply");
+    let mut conn = connect(cluster, node);
+    conn.send(format!("{request}\r\nQUIT\r\n").as_bytes()).expect("send");
+    let received = conn.read_to_end().expect("a reply");
     let received = String::from_utf8(received).expect("valid UTF-8");
     received.strip_suffix("+OK\r\n").expect("it says goodbye").to_owned()
 }
@@ -30,8 +30,8 @@ fn moved(cluster: &Cluster, slot: u16, leader: usize) -> String {
 }
 
 #[test]
-fn every_other_node_sends_a_client_to_the_leader() {
-    CLUSTER.lend(|cluster| {
+fn non_leaders_redirect_to_leader() {
+    CLUSTER.with_cluster(|cluster| {
         for (key, slot) in [FOO, BAR, HELLO] {
             let leader = cluster.leader_of(key);
             assert_eq!(raw(cluster, leader, &format!("SET {key} 1")), "+OK\r\n");
@@ -46,8 +46,8 @@ fn every_other_node_sends_a_client_to_the_leader() {
 }
 
 #[test]
-fn keys_of_one_command_are_of_one_slot() {
-    CLUSTER.lend(|cluster| {
+fn multi_key_commands_require_one_slot() {
+    CLUSTER.with_cluster(|cluster| {
         let crossed = "-CROSSSLOT Keys in request don't hash to the same slot\r\n";
         for node in 0..9 {
             assert_eq!(raw(cluster, node, "MGET foo bar"), crossed);
@@ -61,38 +61,38 @@ fn keys_of_one_command_are_of_one_slot() {
 }
 
 #[test]
-fn a_follower_answers_reads_when_it_is_told_that_they_may_lag() {
-    CLUSTER.lend(|cluster| {
+fn follower_serves_reads_after_readonly() {
+    CLUSTER.with_cluster(|cluster| {
         let (key, slot) = FOO;
         let leader = cluster.leader_of(key);
-        let reply = ask(cluster.nodes[leader].address(), &format!("SET {key} read")).expect("OK");
+        let reply = query(cluster.nodes[leader].address(), &format!("SET {key} read")).expect("OK");
         assert_eq!(text(&reply), "OK");
         let followers = cluster.followers_of(key);
         assert_eq!(followers.len(), 2);
         for follower in followers {
-            let mut wire = wire(cluster, follower);
-            assert_eq!(text(&wire.call(&["READONLY"]).expect("a reply")), "OK");
+            let mut conn = connect(cluster, follower);
+            assert_eq!(text(&conn.call(&["READONLY"]).expect("a reply")), "OK");
             wait::until("the follower has the write", || {
-                (text(&wire.call(&["GET", key]).expect("a reply")) == "read").then_some(())
+                (text(&conn.call(&["GET", key]).expect("a reply")) == "read").then_some(())
             });
             let to_leader = moved(cluster, slot, leader);
             let error = |reply: Reply| format!("-{}\r\n", text(&reply));
-            assert_eq!(error(wire.call(&["SET", key, "x"]).expect("a reply")), to_leader);
-            assert_eq!(text(&wire.call(&["READWRITE"]).expect("a reply")), "OK");
-            assert_eq!(error(wire.call(&["GET", key]).expect("a reply")), to_leader);
+            assert_eq!(error(conn.call(&["SET", key, "x"]).expect("a reply")), to_leader);
+            assert_eq!(text(&conn.call(&["READWRITE"]).expect("a reply")), "OK");
+            assert_eq!(error(conn.call(&["GET", key]).expect("a reply")), to_leader);
         }
-        for stranger in (0..9).filter(|node| !cluster.members_of(key).contains(node)) {
-            let mut wire = wire(cluster, stranger);
-            wire.call(&["READONLY"]).expect("a reply");
-            let reply = wire.call(&["GET", key]).expect("a reply");
+        for non_member in (0..9).filter(|node| !cluster.members_of(key).contains(node)) {
+            let mut conn = connect(cluster, non_member);
+            conn.call(&["READONLY"]).expect("a reply");
+            let reply = conn.call(&["GET", key]).expect("a reply");
             assert!(text(&reply).starts_with(&format!("MOVED {slot} ")), "{reply:?}");
         }
     });
 }
 
 #[test]
-fn a_follower_cannot_be_emptied() {
-    CLUSTER.lend(|cluster| {
+fn follower_rejects_flush() {
+    CLUSTER.with_cluster(|cluster| {
         let follower = cluster.followers_of("foo")[0];
         let refused = "-READONLY You can't write against a read only replica.\r\n";
         assert_eq!(raw(cluster, follower, "FLUSHALL"), refused);

@@ -4,9 +4,9 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use quoris_tests::cluster::Cluster;
-use quoris_tests::tool::cli;
+use quoris_tests::subprocess::cli;
 
-use super::snapshot::FORGETFUL;
+use super::snapshot::SHORT_LOG;
 use super::writer::Writer;
 
 /// Returns the newest file with this extension.
@@ -26,7 +26,7 @@ fn flip_a_bit(path: &Path, at: impl Fn(usize) -> usize) {
 
 /// Corrupts a stopped follower, asserts that it refuses to start, repairs it, and returns the
 /// output of `repair`.
-fn comes_back(cluster: &mut Cluster, damage: impl Fn(&Path)) -> String {
+fn corrupt_and_repair(cluster: &mut Cluster, damage: impl Fn(&Path)) -> String {
     let leader = cluster.leaders()[0];
     let follower = (leader + 1) % 3;
     let writer = Writer::start(cluster, "a disk fails");
@@ -34,41 +34,41 @@ fn comes_back(cluster: &mut Cluster, damage: impl Fn(&Path)) -> String {
     cluster.nodes[follower].kill();
     let data = cluster.nodes[follower].data();
     damage(&data);
-    let refused = cluster.nodes[follower].run_to_end();
+    let refused = cluster.nodes[follower].run_until_exit();
     assert!(refused.stderr.contains("cluster-cli repair"), "{refused:?}");
     let (dir, others) = (data.to_str().expect("valid UTF-8"), cluster.addresses());
     let running = cli(&["repair", dir, &others[follower].to_string()]);
     assert_ne!(running.code, Some(0), "the follower itself is down: {running:?}");
-    let said = cli(&["repair", dir, &others[leader].to_string()]).success();
+    let output = cli(&["repair", dir, &others[leader].to_string()]).success();
     cluster.nodes[follower].restart();
     // The repaired node must count toward the quorum again.
     cluster.nodes[3 - leader - follower].kill();
     writer.wait_for_rounds(1);
     cluster.nodes[3 - leader - follower].restart();
-    cluster.wait_until_whole();
-    writer.finish().is_all_there(cluster);
+    cluster.wait_until_healthy();
+    writer.finish().assert_present(cluster);
     let busy = cli(&["repair", dir, &others[leader].to_string()]);
     assert!(busy.stderr.contains("locked by a running node"), "{busy:?}");
-    said
+    output
 }
 
 #[test]
-fn a_node_with_a_damaged_snapshot_is_repaired() {
-    FORGETFUL.lend(|cluster| {
-        let said = comes_back(cluster, |data| {
+fn repairs_corrupt_snapshot() {
+    SHORT_LOG.with_cluster(|cluster| {
+        let output = corrupt_and_repair(cluster, |data| {
             flip_a_bit(&newest(&data.join("snapshots"), "rdb"), |len| len / 2);
         });
-        assert!(!said.contains("damaged"), "{said}");
+        assert!(!output.contains("damaged"), "{output}");
     });
 }
 
 #[test]
-fn a_node_with_a_damaged_log_is_repaired() {
-    FORGETFUL.lend(|cluster| {
-        let said = comes_back(cluster, |data| {
+fn repairs_corrupt_log() {
+    SHORT_LOG.with_cluster(|cluster| {
+        let output = corrupt_and_repair(cluster, |data| {
             // Corrupt the first record, so that it cannot be mistaken for a torn tail.
             flip_a_bit(&newest(&data.join("aof"), "aof"), |_| 110);
         });
-        assert!(said.contains("aof.damaged-"), "{said}");
+        assert!(output.contains("aof.damaged-"), "{output}");
     });
 }

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use quoris_tests::cluster::Cluster;
 use quoris_tests::node::Node;
-use quoris_tests::tool::cli;
-use quoris_tests::wire::{Wire, say, text};
+use quoris_tests::subprocess::cli;
+use quoris_tests::client::{RespConnection, query_text, text};
 use quoris_tests::{binaries, wait};
 
 use super::wiped::wipe;
@@ -20,7 +20,7 @@ fn name(node: &Node) -> String {
 
 fn id(node: &Node) -> String {
     wait::until("the node answers", || {
-        Some(text(&Wire::connect(node.address()).ok()?.call(&["CLUSTER", "MYID"]).ok()?))
+        Some(text(&RespConnection::connect(node.address()).ok()?.call(&["CLUSTER", "MYID"]).ok()?))
     })
 }
 
@@ -28,14 +28,14 @@ fn id(node: &Node) -> String {
 fn assert_members(observer: &Node, expected: &[&Node]) {
     let expected: BTreeSet<String> = expected.iter().map(|node| id(node)).collect();
     wait::until("the cluster has the expected members", || {
-        let listed = say(observer.address(), "CLUSTER NODES");
+        let listed = query_text(observer.address(), "CLUSTER NODES");
         let ids: BTreeSet<String> = listed.lines().map(|line| line[..40].to_owned()).collect();
         (ids == expected).then_some(())
     });
 }
 
 #[test]
-fn a_member_cannot_be_added_or_replace_another() {
+fn existing_member_cannot_be_added_or_replace_another() {
     let cluster = Cluster::start(2, 3, ARGUMENTS);
     let [own, other] = ["a", "b"].map(|key| cluster.members_of(key));
     let [old, peer, foreign] = [own[0], own[1], other[0]].map(|at| name(&cluster.nodes[at]));
@@ -47,8 +47,8 @@ fn a_member_cannot_be_added_or_replace_another() {
         &["add-shard", &foreign],
         &["remove-node", &old, &peer, &name(&cluster.nodes[own[2]])],
     ] {
-        let ended = cli(&[command, &["--yes", "--node", &peer]].concat());
-        assert_eq!(ended.code, Some(4), "{ended:#?}");
+        let result = cli(&[command, &["--yes", "--node", &peer]].concat());
+        assert_eq!(result.code, Some(4), "{result:#?}");
     }
     assert_members(&cluster.nodes[0], &cluster.nodes.iter().collect::<Vec<_>>());
 }
@@ -66,7 +66,7 @@ fn replacing_a_node_by_itself_can_be_resumed() {
 }
 
 #[test]
-fn a_leaving_node_that_does_not_answer_is_not_taken_for_dead() {
+fn unresponsive_leaving_node_is_not_assumed_dead() {
     let mut cluster = Cluster::start(1, 3, ARGUMENTS);
     let leader = cluster.leader_of("key");
     let (seed, other) = (name(&cluster.nodes[leader]), name(&cluster.nodes[(leader + 1) % 3]));
@@ -79,13 +79,13 @@ fn a_leaving_node_that_does_not_answer_is_not_taken_for_dead() {
     let leaving = &cluster.nodes[(leader + 2) % 3];
     let (leaving_id, pid) = (id(leaving), leaving.pid().expect("a running process").to_string());
     let forget = format!("CLUSTER FORGET {leaving_id}");
-    assert_eq!(say(cluster.nodes[leader].address(), &forget), "OK");
+    assert_eq!(query_text(cluster.nodes[leader].address(), &forget), "OK");
     assert!(Command::new("kill").args(["-STOP", &pid]).status().expect("a running process").success());
-    let ended = cli(&["remove-node", "--yes", "--timeout", "1", "--node", &seed, &leaving_id]);
-    if ended.code == Some(0) {
-        assert_eq!(say(cluster.nodes[leader].address(), "SET key value"), "OK", "{ended:#?}");
+    let result = cli(&["remove-node", "--yes", "--timeout", "1", "--node", &seed, &leaving_id]);
+    if result.code == Some(0) {
+        assert_eq!(query_text(cluster.nodes[leader].address(), "SET key value"), "OK", "{result:#?}");
     } else {
-        assert!(ended.stderr.contains("keep it running"), "{ended:#?}");
+        assert!(result.stderr.contains("keep it running"), "{result:#?}");
     }
 }
 
@@ -100,22 +100,22 @@ impl Interrupter {
     }
 
     /// Interrupts the command a few times, and then runs it to completion, twice.
-    fn run(&mut self, words: &[&str]) {
-        let words = [words, &["--yes"]].concat();
+    fn run(&mut self, args: &[&str]) {
+        let args = [args, &["--yes"]].concat();
         for _ in 0..3 {
             // Most changes are made in the first moments, so short delays are favored.
             let scale = 16 << self.below(7);
             let delay = Duration::from_millis(self.below(scale));
-            println!("{words:?} is killed after {delay:?}");
+            println!("{args:?} is killed after {delay:?}");
             let mut command = Command::new(binaries::cli());
-            command.args(&words).stdout(Stdio::null()).stderr(Stdio::null());
+            command.args(&args).stdout(Stdio::null()).stderr(Stdio::null());
             let mut child = command.spawn().expect("cluster-cli was built");
             std::thread::sleep(delay);
             child.kill().expect("a child process");
             child.wait().expect("a child process");
         }
-        cli(&words).success();
-        cli(&words).success();
+        cli(&args).success();
+        cli(&args).success();
     }
 }
 
@@ -138,7 +138,7 @@ fn every_membership_command_can_be_interrupted_and_rerun() {
         interrupter.run(&["create", a, b, c]);
         check(&nodes, &[0, 1, 2]);
         wait::until("a key is written", || {
-            nodes[..3].iter().any(|node| say(node.address(), "SET key value") == "OK").then_some(())
+            nodes[..3].iter().any(|node| query_text(node.address(), "SET key value") == "OK").then_some(())
         });
         interrupter.run(&["add-node", "--node", a, d, e]);
         check(&nodes, &[0, 1, 2, 3, 4]);
@@ -158,6 +158,6 @@ fn every_membership_command_can_be_interrupted_and_rerun() {
         check(&nodes, &[1, 2, 5, 6]);
         interrupter.run(&["remove-shard", "--node", g, b]);
         check(&nodes, &[6]);
-        assert_eq!(say(nodes[6].address(), "GET key"), "value");
+        assert_eq!(query_text(nodes[6].address(), "GET key"), "value");
     }
 }

@@ -6,25 +6,25 @@ use std::net::SocketAddr;
 use quoris_resp::Reply;
 use quoris_tests::cluster::Cluster;
 use quoris_tests::node::Node;
-use quoris_tests::tool::cli;
+use quoris_tests::subprocess::cli;
 use quoris_tests::wait;
-use quoris_tests::wire::{Wire, ask, text};
+use quoris_tests::client::{RespConnection, query, text};
 
 const NAME: &str = "hash-max-listpack-entries";
 
 fn setting(node: SocketAddr) -> Option<String> {
-    let reply = ask(node, &format!("CONFIG GET {NAME}")).ok()?;
+    let reply = query(node, &format!("CONFIG GET {NAME}")).ok()?;
     Some(text(&reply.as_slice()?[1]))
 }
 
 /// Returns `OBJECT ENCODING` of a key from any replica.
 fn encoding(node: SocketAddr, key: &str) -> Option<String> {
-    let mut wire = Wire::connect(node).ok()?;
-    wire.call(&["READONLY"]).ok()?;
-    Some(text(&wire.call(&["OBJECT", "ENCODING", key]).ok()?))
+    let mut conn = RespConnection::connect(node).ok()?;
+    conn.call(&["READONLY"]).ok()?;
+    Some(text(&conn.call(&["OBJECT", "ENCODING", key]).ok()?))
 }
 
-fn agree_on(cluster: &Cluster, key: &str, expected: &str) {
+fn wait_for_encoding(cluster: &Cluster, key: &str, expected: &str) {
     for address in cluster.addresses() {
         wait::until("the replica has applied it", || {
             encoding(address, key).filter(|found| found == expected)
@@ -33,11 +33,11 @@ fn agree_on(cluster: &Cluster, key: &str, expected: &str) {
 }
 
 #[test]
-fn replicas_with_different_files_are_one_shard() {
+fn replicated_directive_overrides_local_config() {
     let common = ["--cluster-node-timeout", "2000", "--hash-max-listpack-entries"];
     let start = |entries: &&str| Node::start(&[&common[..], &[*entries]].concat());
     let nodes = ["1", "2", "3"].iter().map(start).collect();
-    let cluster = Cluster::form(1, nodes);
+    let cluster = Cluster::bootstrap(1, nodes);
     let leader = cluster.leaders()[0];
     // Each node used its own value while standalone. The new shard takes the value of its first
     // leader.
@@ -50,37 +50,37 @@ fn replicas_with_different_files_are_one_shard() {
     let address = cluster.addresses()[leader];
     for fields in 1..=4 {
         let field = |field: usize| format!(" f{field} v");
-        let words: String = (0..fields).map(field).collect();
-        let reply = ask(address, &format!("HSET hash:{fields}{words}")).expect("a reply");
+        let args: String = (0..fields).map(field).collect();
+        let reply = query(address, &format!("HSET hash:{fields}{args}")).expect("a reply");
         assert_eq!(reply, Reply::Integer(fields as i64));
         let expected = if fields <= entries { "listpack" } else { "hashtable" };
-        agree_on(&cluster, &format!("hash:{fields}"), expected);
+        wait_for_encoding(&cluster, &format!("hash:{fields}"), expected);
     }
 
     let follower = cluster.addresses()[(leader + 1) % 3];
-    let refused = ask(follower, &format!("CONFIG SET {NAME} 9")).expect("a reply");
+    let refused = query(follower, &format!("CONFIG SET {NAME} 9")).expect("a reply");
     let refusal = refused.as_error().expect("it is refused").to_owned();
     assert!(refusal.ends_with(&format!("set it on its leader, {address}")), "{refusal}");
-    assert_eq!(text(&ask(address, &format!("CONFIG SET {NAME} 9")).expect("a reply")), "OK");
+    assert_eq!(text(&query(address, &format!("CONFIG SET {NAME} 9")).expect("a reply")), "OK");
     for address in cluster.addresses() {
         wait::until("the node has the new value", || (setting(address)? == "9").then_some(()));
     }
-    ask(address, "HSET later a 1 b 2 c 3 d 4 e 5").expect("a reply");
-    agree_on(&cluster, "later", "listpack");
+    query(address, "HSET later a 1 b 2 c 3 d 4 e 5").expect("a reply");
+    wait_for_encoding(&cluster, "later", "listpack");
 }
 
 fn value(node: SocketAddr, name: &str) -> String {
-    let reply = ask(node, &format!("CONFIG GET {name}")).expect("a reply");
+    let reply = query(node, &format!("CONFIG GET {name}")).expect("a reply");
     text(&reply.as_slice().expect("a name and a value")[1])
 }
 
 #[test]
-fn the_tool_changes_a_directive_on_all_nodes_or_on_none() {
+fn cli_config_set_is_all_or_nothing() {
     let common = ["--cluster-node-timeout", "2000", "--enable-protected-configs"];
     let start = |allowed: &&str| Node::start(&[&common[..], &[*allowed]].concat());
-    let cluster = Cluster::form(1, ["yes", "yes", "no"].iter().map(start).collect());
+    let cluster = Cluster::bootstrap(1, ["yes", "yes", "no"].iter().map(start).collect());
     let address = cluster.addresses()[0].to_string();
-    let config = |words: &[&str]| cli(&[&["config"], words, &["--node", &address]].concat());
+    let config = |args: &[&str]| cli(&[&["config"], args, &["--node", &address]].concat());
 
     config(&["set", "--yes", NAME, "7", "slowlog-max-len", "9"]).success();
     for node in cluster.addresses() {
@@ -98,7 +98,7 @@ fn the_tool_changes_a_directive_on_all_nodes_or_on_none() {
     let own = config(&["set", "--yes", "port", "5"]);
     assert!(own.stderr.contains("port is a per-node directive"), "{}", own.stderr);
 
-    ask(cluster.addresses()[1], "CONFIG SET slowlog-max-len 8").expect("a reply");
+    query(cluster.addresses()[1], "CONFIG SET slowlog-max-len 8").expect("a reply");
     let seen = config(&["get", "slowlog-max-len", NAME]).success();
     let line =
         |parts: &[&str]| seen.lines().any(|line| line.split_whitespace().eq(parts.iter().copied()));

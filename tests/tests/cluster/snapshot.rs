@@ -12,20 +12,20 @@ use std::time::Duration;
 use quoris_resp::Reply;
 use quoris_tests::cluster::Cluster;
 use quoris_tests::node::Node;
-use quoris_tests::shared::Shared;
+use quoris_tests::shared::SharedCluster;
 use quoris_tests::wait;
-use quoris_tests::wire::{Wire, ask, text};
+use quoris_tests::client::{RespConnection, query, text};
 use redis::cluster::ClusterConnection;
 use redis::{Commands as _, RedisResult};
 
-use super::waiting::{block, call, ids};
+use super::blocking::{block, call, ids};
 use super::writer::connect;
 
-pub static FORGETFUL: Shared = Shared::new(forgetful);
+pub static SHORT_LOG: SharedCluster = SharedCluster::new(short_log_cluster);
 
 /// Starts a shard that snapshots and purges its log early. `CRASH_APPENDFSYNC=no` is for long runs
 /// of the crash tests, which share it.
-fn forgetful() -> Cluster {
+fn short_log_cluster() -> Cluster {
     let appendfsync = std::env::var("CRASH_APPENDFSYNC").unwrap_or_else(|_| "always".into());
     let limits = [
         ["--snapshot-log-bytes", "1mb"],
@@ -57,8 +57,8 @@ fn oldest_record(node: &Node) -> u64 {
     indexes(&node.data().join("aof")).into_iter().min().unwrap_or_default()
 }
 
-fn get(wire: &mut Wire, key: &str) -> String {
-    text(&wire.call(&["GET", key]).expect("a reply"))
+fn get(conn: &mut RespConnection, key: &str) -> String {
+    text(&conn.call(&["GET", key]).expect("a reply"))
 }
 
 /// Writes keys until the log of `node` starts well after `last_seen`. Returns the number of keys
@@ -101,20 +101,20 @@ fn signal(node: &Node, name: &str) {
 }
 
 /// Waits for the reply to a blocked `XREAD` and returns its entry IDs.
-fn told(wire: &mut Wire) -> Vec<String> {
-    ids(&wire.reply().expect("the blocked reader is served"))
+fn read_ids(conn: &mut RespConnection) -> Vec<String> {
+    ids(&conn.reply().expect("the blocked reader is served"))
 }
 
 #[test]
-fn those_who_read_from_a_follower_are_served_by_a_snapshot() {
-    FORGETFUL.lend(|cluster| {
+fn snapshot_install_wakes_blocked_readers_on_follower() {
+    SHORT_LOG.with_cluster(|cluster| {
         let leader = cluster.leaders()[0];
         let follower = &cluster.nodes[(leader + 1) % 3];
         let (mut connection, leader) = (connect(cluster), &cluster.nodes[leader]);
         for line in ["DEL s t r", "XADD s 1-1 f v", "XADD t 1-1 f v", "XADD r 1-1 f v"] {
-            ask(leader.address(), line).expect("write succeeds");
+            query(leader.address(), line).expect("write succeeds");
         }
-        let mut plain = Wire::connect(follower.address()).expect("connect");
+        let mut plain = RespConnection::connect(follower.address()).expect("connect");
         call(&mut plain, "READONLY");
         wait::until("the follower has them", || {
             (call(&mut plain, "XLEN r") == Reply::Integer(1)).then_some(())
@@ -130,23 +130,23 @@ fn those_who_read_from_a_follower_are_served_by_a_snapshot() {
         // The first missed entries still reach the follower's socket buffer.
         write(&mut connection, 0..100);
         for line in ["XADD s 2-1 f v", "DEL r"] {
-            ask(leader.address(), line).expect("write succeeds");
+            query(leader.address(), line).expect("write succeeds");
         }
         write_past(&mut connection, leader, last_seen);
         signal(follower, "-CONT");
 
-        assert_eq!(told(&mut by_snapshot), ["2-1"]);
-        assert_eq!(told(&mut by_all), ["2-1"]);
+        assert_eq!(read_ids(&mut by_snapshot), ["2-1"]);
+        assert_eq!(read_ids(&mut by_all), ["2-1"]);
         let read = call(&mut plain, "XREAD COUNT 2 STREAMS s 1");
         assert_eq!(ids(&read), ["1-1", "2-1"]);
         let snapshots = indexes(&follower.data().join("snapshots"));
         assert!(snapshots.iter().any(|index| *index > last_seen), "{snapshots:?}, {last_seen}");
         // Readers that the snapshot did not satisfy stay blocked until later writes.
         for line in ["XADD t 2-1 f v", "XADD r 9-1 f v"] {
-            ask(leader.address(), line).expect("write succeeds");
+            query(leader.address(), line).expect("write succeeds");
         }
-        assert_eq!(told(&mut later), ["2-1"]);
-        assert_eq!(told(&mut replaced), ["9-1"]);
+        assert_eq!(read_ids(&mut later), ["2-1"]);
+        assert_eq!(read_ids(&mut replaced), ["9-1"]);
     });
 }
 
@@ -188,20 +188,20 @@ impl Slowed<'_> {
 }
 
 #[test]
-fn a_follower_that_stands_still_or_is_slow_does_not_fill_the_leaders_disk() {
+fn stalled_or_slow_follower_does_not_grow_leader_log() {
     // Use a fresh cluster, because the log limit grows with the size of the data set.
-    let cluster = &forgetful();
+    let cluster = &short_log_cluster();
     let leader = cluster.leaders()[0];
     let follower = &cluster.nodes[(leader + 1) % 3];
     signal(follower, "-STOP");
     write_without_growth(cluster, &cluster.nodes[leader], 60);
     signal(follower, "-CONT");
     let follows = |key: &str| {
-        let mut wire = Wire::connect(follower.address()).expect("connect");
-        wire.call(&["READONLY"]).expect("a reply");
+        let mut conn = RespConnection::connect(follower.address()).expect("connect");
+        conn.call(&["READONLY"]).expect("a reply");
         let leader = cluster.nodes[cluster.leaders()[0]].address();
-        assert_eq!(text(&ask(leader, &format!("SET {key} 1")).expect("a reply")), "OK");
-        wait::until("the follower is back", || (get(&mut wire, key) == "1").then_some(()));
+        assert_eq!(text(&query(leader, &format!("SET {key} 1")).expect("a reply")), "OK");
+        wait::until("the follower is back", || (get(&mut conn, key) == "1").then_some(()));
     };
     follows("stopped");
 
@@ -218,11 +218,11 @@ fn a_follower_that_stands_still_or_is_slow_does_not_fill_the_leaders_disk() {
 }
 
 #[test]
-fn a_follower_that_was_away_for_too_long_gets_a_snapshot() {
-    FORGETFUL.lend(away_for_too_long);
+fn lagging_follower_catches_up_from_snapshot() {
+    SHORT_LOG.with_cluster(assert_catches_up_from_snapshot);
 }
 
-fn away_for_too_long(cluster: &mut Cluster) {
+fn assert_catches_up_from_snapshot(cluster: &mut Cluster) {
     let leader = cluster.leaders()[0];
     let away = (leader + 1) % 3;
     let mut connection = connect(cluster);
@@ -233,13 +233,13 @@ fn away_for_too_long(cluster: &mut Cluster) {
     let value = value();
 
     cluster.nodes[away].restart();
-    let mut wire = Wire::connect(cluster.nodes[away].address()).expect("connect");
-    wire.call(&["READONLY"]).expect("a reply");
+    let mut conn = RespConnection::connect(cluster.nodes[away].address()).expect("connect");
+    conn.call(&["READONLY"]).expect("a reply");
     let last = format!("key:{}", written - 1);
-    wait::until("the follower has everything", || (get(&mut wire, &last) == value).then_some(()));
-    assert_eq!(get(&mut wire, "before"), "1");
+    wait::until("the follower has everything", || (get(&mut conn, &last) == value).then_some(()));
+    assert_eq!(get(&mut conn, "before"), "1");
     for number in 0..written {
-        assert_eq!(get(&mut wire, &format!("key:{number}")), value, "key:{number}");
+        assert_eq!(get(&mut conn, &format!("key:{number}")), value, "key:{number}");
     }
     let snapshots = indexes(&cluster.nodes[away].data().join("snapshots"));
     assert!(snapshots.iter().any(|index| *index > last_seen), "{snapshots:?}, {last_seen}");
@@ -247,8 +247,8 @@ fn away_for_too_long(cluster: &mut Cluster) {
     // The received snapshot is also used after a restart.
     cluster.nodes[away].kill();
     cluster.nodes[away].restart();
-    let mut wire = Wire::connect(cluster.nodes[away].address()).expect("connect");
-    wire.call(&["READONLY"]).expect("a reply");
-    wait::until("it still has everything", || (get(&mut wire, &last) == value).then_some(()));
-    assert_eq!(get(&mut wire, "key:0"), value);
+    let mut conn = RespConnection::connect(cluster.nodes[away].address()).expect("connect");
+    conn.call(&["READONLY"]).expect("a reply");
+    wait::until("it still has everything", || (get(&mut conn, &last) == value).then_some(()));
+    assert_eq!(get(&mut conn, "key:0"), value);
 }

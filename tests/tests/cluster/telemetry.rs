@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use quoris_tests::cluster::Cluster;
 use quoris_tests::collector::Collector;
 use quoris_tests::wait;
-use quoris_tests::wire::{Wire, text};
+use quoris_tests::client::{RespConnection, text};
 use serde_json::Value;
 
 const TRACE: &str = "4bf92f3577b34da6a3ce929d0e0e4736";
@@ -20,23 +20,23 @@ fn number(value: &Value) -> u64 {
 }
 
 #[test]
-fn a_collector_gets_traces_metrics_and_logs() {
+fn collector_receives_traces_metrics_and_logs() {
     let collector = Collector::start();
     let endpoint = collector.endpoint();
     let arguments = ["--otlp-endpoint", &endpoint, "--cluster-node-timeout", "2000"];
     let cluster = Cluster::start(1, 3, &arguments);
     let leader = cluster.leaders()[0];
-    let mut client = Wire::connect(cluster.addresses()[leader]).expect("connect");
-    let mut say = |words: &[&str]| text(&client.call(words).expect("a reply"));
+    let mut client = RespConnection::connect(cluster.addresses()[leader]).expect("connect");
+    let mut send = |args: &[&str]| text(&client.call(args).expect("a reply"));
 
-    let refused = say(&["CLIENT", "SETINFO", "TRACEPARENT", "00-abc"]);
+    let refused = send(&["CLIENT", "SETINFO", "TRACEPARENT", "00-abc"]);
     assert!(refused.starts_with("ERR traceparent must have"), "{refused}");
     let parent = format!("00-{TRACE}-{SPAN}-01");
-    assert_eq!(say(&["CLIENT", "SETINFO", "TRACEPARENT", &parent]), "OK");
-    assert_eq!(say(&["SET", "key", "value"]), "OK");
-    assert_eq!(say(&["GET", "key"]), "value");
-    assert_eq!(say(&["CLIENT", "SETINFO", "TRACEPARENT", ""]), "OK");
-    assert_eq!(say(&["INCR", "untold"]), "1");
+    assert_eq!(send(&["CLIENT", "SETINFO", "TRACEPARENT", &parent]), "OK");
+    assert_eq!(send(&["SET", "key", "value"]), "OK");
+    assert_eq!(send(&["GET", "key"]), "value");
+    assert_eq!(send(&["CLIENT", "SETINFO", "TRACEPARENT", ""]), "OK");
+    assert_eq!(send(&["INCR", "untold"]), "1");
 
     let ours = || {
         let spans = collector.items(SPANS.0, SPANS.1);

@@ -6,61 +6,61 @@ use quoris_tests::cluster::Cluster;
 use quoris_tests::node::Node;
 use quoris_tests::program::{self, Program};
 use quoris_tests::wait;
-use quoris_tests::wire::{Wire, ask, text};
+use quoris_tests::client::{RespConnection, query, text};
 
 /// Starts three single-node shards, so that every node is in a different shard.
 fn cluster() -> Cluster {
     Cluster::start(3, 1, &["--cluster-node-timeout", "2000"])
 }
 
-fn login(node: SocketAddr, user: &str, password: &str) -> (Wire, String) {
-    let mut wire = Wire::connect(node).expect("connect");
-    let said = text(&wire.call(&["AUTH", user, password]).expect("a reply"));
-    (wire, said)
+fn login(node: SocketAddr, user: &str, password: &str) -> (RespConnection, String) {
+    let mut conn = RespConnection::connect(node).expect("connect");
+    let output = text(&conn.call(&["AUTH", user, password]).expect("a reply"));
+    (conn, output)
 }
 
-fn say(wire: &mut Wire, line: &str) -> String {
-    let words: Vec<&str> = line.split(' ').collect();
-    text(&wire.call(&words).expect("a reply"))
+fn call(conn: &mut RespConnection, line: &str) -> String {
+    let args: Vec<&str> = line.split(' ').collect();
+    text(&conn.call(&args).expect("a reply"))
 }
 
-fn tell(node: SocketAddr, line: &str) {
-    assert_eq!(text(&ask(node, line).expect("a reply")), "OK", "{line}");
+fn expect_ok(node: SocketAddr, line: &str) {
+    assert_eq!(text(&query(node, line).expect("a reply")), "OK", "{line}");
 }
 
 #[test]
-fn a_change_on_one_node_is_in_force_on_all() {
+fn acl_change_applies_to_all_nodes() {
     let cluster = cluster();
     let nodes = cluster.addresses();
-    tell(nodes[0], "ACL SETUSER app on >secret ~* +ping +acl|whoami +subscribe &news");
-    let mut clients: Vec<Wire> = nodes
+    expect_ok(nodes[0], "ACL SETUSER app on >secret ~* +ping +acl|whoami +subscribe &news");
+    let mut clients: Vec<RespConnection> = nodes
         .iter()
         .map(|node| {
             // The change is effective everywhere as soon as it is acknowledged.
-            let (mut wire, said) = login(*node, "app", "secret");
-            assert_eq!(said, "OK");
-            assert_eq!(say(&mut wire, "ACL WHOAMI"), "app");
-            assert!(say(&mut wire, "DBSIZE").starts_with("NOPERM "));
-            wire
+            let (mut conn, output) = login(*node, "app", "secret");
+            assert_eq!(output, "OK");
+            assert_eq!(call(&mut conn, "ACL WHOAMI"), "app");
+            assert!(call(&mut conn, "DBSIZE").starts_with("NOPERM "));
+            conn
         })
         .collect();
 
     // New rules apply to the next command of existing connections.
-    tell(nodes[1], "ACL SETUSER app +dbsize -ping");
+    expect_ok(nodes[1], "ACL SETUSER app +dbsize -ping");
     for client in &mut clients {
-        assert_eq!(say(client, "DBSIZE"), "0");
-        assert!(say(client, "PING").starts_with("NOPERM "));
+        assert_eq!(call(client, "DBSIZE"), "0");
+        assert!(call(client, "PING").starts_with("NOPERM "));
     }
-    let listed = nodes.iter().map(|node| ask(*node, "ACL LIST").expect("a reply"));
+    let listed = nodes.iter().map(|node| query(*node, "ACL LIST").expect("a reply"));
     let listed: Vec<_> = listed.collect();
     assert!(listed.iter().all(|users| *users == listed[0]), "{listed:?}");
 
     // A subscriber that loses access to its channel is disconnected.
-    say(&mut clients[2], "SUBSCRIBE news");
-    tell(nodes[0], "ACL SETUSER app resetchannels");
+    call(&mut clients[2], "SUBSCRIBE news");
+    expect_ok(nodes[0], "ACL SETUSER app resetchannels");
     assert_eq!(clients[2].read_to_end().expect("it ends"), b"");
 
-    assert_eq!(text(&ask(nodes[2], "ACL DELUSER app nobody").expect("a reply")), "1");
+    assert_eq!(text(&query(nodes[2], "ACL DELUSER app nobody").expect("a reply")), "1");
     for client in &mut clients[..2] {
         assert_eq!(client.read_to_end().expect("it ends"), b"", "clients of a deleted user are disconnected");
     }
@@ -70,30 +70,30 @@ fn a_change_on_one_node_is_in_force_on_all() {
 }
 
 #[test]
-fn redis_py_is_a_user_with_limits() {
+fn redis_py_works_as_restricted_user() {
     let cluster = cluster();
     let nodes = cluster.addresses();
     let mut command = program::python("tests/clients/users.py");
     command.arg("127.0.0.1").arg(nodes[0].port().to_string());
     let mut program = Program::start(command);
-    assert_eq!(program.line(), "ready");
-    assert_eq!(text(&ask(nodes[1], "ACL DELUSER py").expect("a reply")), "1");
-    program.tell("removed");
-    program.succeeds();
+    assert_eq!(program.read_line(), "ready");
+    assert_eq!(text(&query(nodes[1], "ACL DELUSER py").expect("a reply")), "1");
+    program.write_line("removed");
+    program.assert_success();
 }
 
 #[test]
-fn who_was_away_hears_of_it() {
+fn restarted_node_catches_up_on_acl_changes() {
     let mut cluster = cluster();
     let nodes = cluster.addresses();
-    tell(nodes[0], "ACL SETUSER app on >old +@all ~*");
-    tell(nodes[1], "ACL SETROLE probe +ping");
-    tell(nodes[0], "CONFIG SET requirepass master");
+    expect_ok(nodes[0], "ACL SETUSER app on >old +@all ~*");
+    expect_ok(nodes[1], "ACL SETROLE probe +ping");
+    expect_ok(nodes[0], "CONFIG SET requirepass master");
     cluster.nodes[2].kill();
-    let (mut admin, said) = login(nodes[0], "default", "master");
-    assert_eq!(said, "OK");
-    assert_eq!(say(&mut admin, "ACL SETUSER app resetpass >new"), "OK");
-    assert_eq!(say(&mut admin, "ACL SETUSER other on nopass role=probe"), "OK");
+    let (mut admin, output) = login(nodes[0], "default", "master");
+    assert_eq!(output, "OK");
+    assert_eq!(call(&mut admin, "ACL SETUSER app resetpass >new"), "OK");
+    assert_eq!(call(&mut admin, "ACL SETUSER other on nopass role=probe"), "OK");
     cluster.nodes[2].restart();
     wait::until("the node has the change", || {
         (login(nodes[2], "app", "new").1 == "OK").then_some(())
@@ -105,9 +105,9 @@ fn who_was_away_hears_of_it() {
     cluster.nodes.iter_mut().for_each(Node::kill);
     cluster.nodes.iter_mut().for_each(Node::restart);
     for node in nodes {
-        assert!(text(&ask(node, "PING").expect("a reply")).starts_with("NOAUTH "));
+        assert!(text(&query(node, "PING").expect("a reply")).starts_with("NOAUTH "));
         assert_eq!(login(node, "app", "new").1, "OK");
-        assert_eq!(say(&mut login(node, "other", "").0, "PING"), "PONG");
+        assert_eq!(call(&mut login(node, "other", "").0, "PING"), "PONG");
         assert!(login(node, "app", "old").1.starts_with("WRONGPASS "));
     }
 }

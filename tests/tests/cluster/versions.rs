@@ -1,23 +1,23 @@
 //! An engine version that all nodes have supported stays enabled while a node is down.
 
 use quoris_tests::cluster::Cluster;
-use quoris_tests::tool::cli;
+use quoris_tests::subprocess::cli;
 use quoris_tests::wait;
-use quoris_tests::wire::{ask, text};
+use quoris_tests::client::{query, text};
 
 /// Sends `CLUSTER VERIFY`, which the leader accepts only if it knows that all replicas support it.
 fn verify(cluster: &Cluster) -> Option<String> {
     let leader = &cluster.nodes[*cluster.leaders().first()?];
-    Some(text(&ask(leader.address(), "CLUSTER VERIFY").ok()?))
+    Some(text(&query(leader.address(), "CLUSTER VERIFY").ok()?))
 }
 
 #[test]
-fn a_leader_knows_after_a_restart_what_an_absent_node_knew() {
+fn engine_version_survives_restart_with_absent_node() {
     let mut cluster = Cluster::start(1, 3, &["--cluster-node-timeout", "2000"]);
     wait::until("all versions are known", || verify(&cluster).filter(|reply| reply == "OK"));
     // This write records the engine version in the log.
     let leader = cluster.nodes[cluster.leaders()[0]].address();
-    assert_eq!(text(&ask(leader, "SET key 1").expect("a reply")), "OK");
+    assert_eq!(text(&query(leader, "SET key 1").expect("a reply")), "OK");
     for node in &mut cluster.nodes {
         node.kill();
     }
@@ -28,7 +28,7 @@ fn a_leader_knows_after_a_restart_what_an_absent_node_knew() {
 }
 
 #[test]
-fn a_dead_node_disables_nothing_after_a_restart() {
+fn dead_node_disables_no_feature_after_restart() {
     let mut cluster = Cluster::start(1, 3, &["--cluster-node-timeout", "2000"]);
     // No write, so the shard's log does not record a revision.
     for node in &mut cluster.nodes {
@@ -39,7 +39,7 @@ fn a_dead_node_disables_nothing_after_a_restart() {
     }
     let address = cluster.nodes[0].address();
     for command in ["ACL SETUSER ann on >secret", "ACL SETROLE reader +@read"] {
-        wait::until(command, || (text(&ask(address, command).ok()?) == "OK").then_some(()));
+        wait::until(command, || (text(&query(address, command).ok()?) == "OK").then_some(()));
     }
     wait::until("replicas can be compared", || verify(&cluster).filter(|reply| reply == "OK"));
     let node = address.to_string();
@@ -48,6 +48,6 @@ fn a_dead_node_disables_nothing_after_a_restart() {
 
     cluster.nodes[2].restart();
     wait::until("the returning node has the password", || {
-        (text(&ask(cluster.nodes[2].address(), "AUTH hunter2").ok()?) == "OK").then_some(())
+        (text(&query(cluster.nodes[2].address(), "AUTH hunter2").ok()?) == "OK").then_some(())
     });
 }

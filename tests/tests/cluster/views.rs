@@ -4,14 +4,14 @@ use std::collections::BTreeSet;
 
 use quoris_resp::Reply;
 use quoris_tests::cluster::Cluster;
-use quoris_tests::tool::cli;
-use quoris_tests::wire::{ask, text};
+use quoris_tests::subprocess::cli;
+use quoris_tests::client::{query, text};
 use serde_json::Value;
 
 use super::CLUSTER;
 
-fn answer(cluster: &Cluster, node: usize, command: &str) -> Reply {
-    ask(cluster.nodes[node].address(), command).expect("a reply")
+fn query_node(cluster: &Cluster, node: usize, command: &str) -> Reply {
+    query(cluster.nodes[node].address(), command).expect("a reply")
 }
 
 fn elements(reply: &Reply) -> &[Reply] {
@@ -24,7 +24,7 @@ fn number(reply: &Reply) -> i64 {
 
 /// Parses `CLUSTER SLOTS` into the first slot, last slot and ports of each range, leader first.
 fn slots(cluster: &Cluster, node: usize) -> Vec<(i64, i64, Vec<i64>)> {
-    let reply = answer(cluster, node, "CLUSTER SLOTS");
+    let reply = query_node(cluster, node, "CLUSTER SLOTS");
     let range = |entry: &Reply| {
         let fields = elements(entry);
         for member in &fields[2..] {
@@ -41,7 +41,7 @@ fn slots(cluster: &Cluster, node: usize) -> Vec<(i64, i64, Vec<i64>)> {
 
 #[test]
 fn cluster_slots_covers_every_slot_with_three_nodes() {
-    CLUSTER.lend(|cluster| {
+    CLUSTER.with_cluster(|cluster| {
         let leaders = cluster.leaders();
         for node in 0..9 {
             let ranges = slots(cluster, node);
@@ -61,12 +61,12 @@ fn cluster_slots_covers_every_slot_with_three_nodes() {
 
 #[test]
 fn cluster_nodes_has_a_line_per_node() {
-    CLUSTER.lend(|cluster| {
+    CLUSTER.with_cluster(|cluster| {
         for node in 0..9 {
-            let nodes = text(&answer(cluster, node, "CLUSTER NODES"));
+            let nodes = text(&query_node(cluster, node, "CLUSTER NODES"));
             let lines: Vec<Vec<&str>> = nodes.lines().map(|it| it.split(' ').collect()).collect();
             assert_eq!(lines.len(), 9, "{nodes}");
-            let my_id = text(&answer(cluster, node, "CLUSTER MYID"));
+            let my_id = text(&query_node(cluster, node, "CLUSTER MYID"));
             let (leaders, others): (Vec<_>, Vec<_>) =
                 lines.iter().partition(|line| line[2].contains("master"));
             assert_eq!((leaders.len(), others.len()), (3, 6), "{nodes}");
@@ -96,9 +96,9 @@ fn field<'a>(reply: &'a Reply, name: &str) -> &'a Reply {
 }
 
 #[test]
-fn cluster_shards_tells_roles_and_health() {
-    CLUSTER.lend(|cluster| {
-        let reply = answer(cluster, 5, "CLUSTER SHARDS");
+fn cluster_shards_reports_roles_and_health() {
+    CLUSTER.with_cluster(|cluster| {
+        let reply = query_node(cluster, 5, "CLUSTER SHARDS");
         let shards = elements(&reply);
         assert_eq!(shards.len(), 3);
         let mut slot_count = 0;
@@ -121,9 +121,9 @@ fn cluster_shards_tells_roles_and_health() {
 }
 
 #[test]
-fn cluster_info_counts() {
-    CLUSTER.lend(|cluster| {
-        let info = text(&answer(cluster, 3, "CLUSTER INFO"));
+fn cluster_info_reports_slot_and_node_counts() {
+    CLUSTER.with_cluster(|cluster| {
+        let info = text(&query_node(cluster, 3, "CLUSTER INFO"));
         for line in [
             "cluster_state:ok",
             "cluster_slots_assigned:16384",
@@ -138,8 +138,8 @@ fn cluster_info_counts() {
 }
 
 #[test]
-fn the_command_line_sees_a_node_go_and_come_back() {
-    CLUSTER.lend(|cluster| {
+fn cli_reports_node_failure_and_recovery() {
+    CLUSTER.with_cluster(|cluster| {
         let follower = cluster.followers_of("some:key")[0];
         let asked = cluster.nodes[(follower + 1) % 9].address().to_string();
         let status: Value =
@@ -160,12 +160,12 @@ fn the_command_line_sees_a_node_go_and_come_back() {
         cli(&["check", &asked]).success();
 
         cluster.nodes[follower].kill();
-        let ended = cli(&["check", &asked]);
-        assert_eq!(ended.code, Some(6), "{ended:#?}");
+        let result = cli(&["check", &asked]);
+        assert_eq!(result.code, Some(6), "{result:#?}");
         let dead = cluster.nodes[follower].address().to_string();
-        assert!(ended.stdout.contains(&dead), "{ended:#?}");
+        assert!(result.stdout.contains(&dead), "{result:#?}");
         cluster.nodes[follower].restart();
-        cluster.wait_until_whole();
+        cluster.wait_until_healthy();
         cli(&["check", &asked]).success();
     });
 }

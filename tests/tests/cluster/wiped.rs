@@ -6,9 +6,9 @@ use std::net::TcpStream;
 
 use quoris_tests::cluster::Cluster;
 use quoris_tests::node::Node;
-use quoris_tests::tool::cli;
+use quoris_tests::subprocess::cli;
 use quoris_tests::wait;
-use quoris_tests::wire::{Wire, ask, say, text};
+use quoris_tests::client::{RespConnection, query, query_text, text};
 
 const TIMEOUT: [&str; 2] = ["--cluster-node-timeout", "1000"];
 const NOT_JOINED: &str = "CLUSTERDOWN This node has not joined its cluster yet";
@@ -29,27 +29,27 @@ pub(super) fn lost_writes(node: &Node) -> String {
 
 fn operate(nodes: &[Node], options: &[&str]) -> String {
     let addresses: Vec<String> = nodes.iter().map(|node| node.address().to_string()).collect();
-    let mut words = [&["operate", "--once"], options].concat();
-    words.extend(addresses.iter().map(String::as_str));
-    let ended = cli(&words);
-    assert_eq!(ended.code, Some(0), "{ended:#?}");
-    ended.stderr
+    let mut args = [&["operate", "--once"], options].concat();
+    args.extend(addresses.iter().map(String::as_str));
+    let result = cli(&args);
+    assert_eq!(result.code, Some(0), "{result:#?}");
+    result.stderr
 }
 
 #[test]
-fn the_directive_blocks_data_until_the_node_joins() {
+fn require_join_blocks_data_until_node_joins() {
     let nodes = [Node::start(&["--cluster-require-join", "yes"])];
     let address = nodes[0].address();
     let commands = ["SET a 1", "GET a", "DBSIZE", "FLUSHALL", "EVAL return 0", "ACL SETUSER u on"];
     for command in commands.into_iter().chain(["REPLICAOF 127.0.0.1 1", "SYNC"]) {
-        assert_eq!(say(address, command), NOT_JOINED, "{command}");
+        assert_eq!(query_text(address, command), NOT_JOINED, "{command}");
     }
-    assert!(say(address, "CLUSTER INFO").contains("cluster_state:fail"));
-    let slots = ask(address, "CLUSTER SLOTS").expect("a reply");
+    assert!(query_text(address, "CLUSTER INFO").contains("cluster_state:fail"));
+    let slots = query(address, "CLUSTER SLOTS").expect("a reply");
     assert_eq!(slots.as_slice().map(<[_]>::len), Some(0));
 
     operate(&nodes, &["--replicas", "0"]);
-    assert_eq!(say(address, "SET a 1"), "OK");
+    assert_eq!(query_text(address, "SET a 1"), "OK");
 }
 
 #[test]
@@ -57,25 +57,25 @@ fn a_wiped_node_is_claimed_and_its_writes_are_preserved() {
     let mut cluster = Cluster::start(1, 3, &TIMEOUT);
     let wiped = cluster.leader_of("key");
     let address = cluster.nodes[wiped].address();
-    assert_eq!(say(address, "SET key clustered"), "OK");
+    assert_eq!(query_text(address, "SET key clustered"), "OK");
     // With its peers down, nothing can tell the node what it was.
     cluster.nodes.iter_mut().for_each(Node::kill);
     wipe(&mut cluster.nodes[wiped]);
     cluster.nodes[wiped].restart();
-    assert_eq!(say(address, "SET stray detached"), "OK");
+    assert_eq!(query_text(address, "SET stray detached"), "OK");
 
     let peers = [(wiped + 1) % 3, (wiped + 2) % 3];
     peers.into_iter().for_each(|peer| cluster.nodes[peer].restart());
-    wait::until("the node is claimed", || (say(address, "GET key") == NOT_JOINED).then_some(()));
+    wait::until("the node is claimed", || (query_text(address, "GET key") == NOT_JOINED).then_some(()));
     cluster.nodes.iter_mut().for_each(Node::kill);
     cluster.nodes[wiped].restart();
-    assert_eq!(say(address, "SET stray again"), NOT_JOINED, "the claim is durable");
+    assert_eq!(query_text(address, "SET stray again"), NOT_JOINED, "the claim is durable");
 
     peers.into_iter().for_each(|peer| cluster.nodes[peer].restart());
-    let said = operate(&cluster.nodes, &[]);
-    assert!(said.contains("lost-writes/"), "{said}");
-    cluster.wait_until_whole();
-    assert_eq!(say(cluster.nodes[cluster.leader_of("key")].address(), "GET key"), "clustered");
+    let output = operate(&cluster.nodes, &[]);
+    assert!(output.contains("lost-writes/"), "{output}");
+    cluster.wait_until_healthy();
+    assert_eq!(query_text(cluster.nodes[cluster.leader_of("key")].address(), "GET key"), "clustered");
     assert!(lost_writes(&cluster.nodes[wiped]).contains("SET stray detached"));
     assert!(cluster.nodes[wiped].log().contains("lost-writes/"));
 }
@@ -91,10 +91,10 @@ fn a_claim_works_with_a_password_and_with_a_secret_file() {
         operate(&nodes, &["--replicas", "0", "--password", "word"]);
         wipe(&mut nodes[1]);
         nodes[1].restart();
-        let mut wire = Wire::connect(nodes[1].address()).expect("connect");
-        wire.call(&["AUTH", "word"]).expect("a reply");
+        let mut conn = RespConnection::connect(nodes[1].address()).expect("connect");
+        conn.call(&["AUTH", "word"]).expect("a reply");
         wait::until("the node is claimed", || {
-            (text(&wire.call(&["GET", "key"]).ok()?) == NOT_JOINED).then_some(())
+            (text(&conn.call(&["GET", "key"]).ok()?) == NOT_JOINED).then_some(())
         });
     }
 }
@@ -104,7 +104,7 @@ fn a_claim_uses_the_current_password_and_does_not_reveal_it() {
     let start = || Node::start(&["--requirepass", "first-password"]);
     let mut nodes = [start(), start()];
     operate(&nodes, &["--replicas", "0", "--password", "first-password"]);
-    let mut admin = Wire::connect(nodes[0].address()).expect("connect");
+    let mut admin = RespConnection::connect(nodes[0].address()).expect("connect");
     admin.call(&["AUTH", "first-password"]).expect("a reply");
     wait::until("the password is changed", || {
         let rules = ["ACL", "SETUSER", "default", "resetpass", ">second-password"];
@@ -125,10 +125,10 @@ fn a_claim_uses_the_current_password_and_does_not_reveal_it() {
 
     nodes[1].set_arguments(&["--requirepass", "second-password"]);
     nodes[1].restart();
-    let mut wire = Wire::connect(nodes[1].address()).expect("connect");
-    wire.call(&["AUTH", "second-password"]).expect("a reply");
+    let mut conn = RespConnection::connect(nodes[1].address()).expect("connect");
+    conn.call(&["AUTH", "second-password"]).expect("a reply");
     wait::until("the node is claimed", || {
-        (text(&wire.call(&["GET", "key"]).ok()?) == NOT_JOINED).then_some(())
+        (text(&conn.call(&["GET", "key"]).ok()?) == NOT_JOINED).then_some(())
     });
 }
 
@@ -142,11 +142,11 @@ fn an_unauthenticated_peer_cannot_claim_a_node() {
     let mut bus = TcpStream::connect(("127.0.0.1", node.bus_port())).expect("connect");
     bus.write_all(b"\x16\x03\x01garbage").expect("an open connection");
     let claim = format!("CLUSTER CLAIM {}", "1".repeat(40));
-    assert!(say(node.address(), &claim).starts_with("NOAUTH"));
-    assert!(say(node.address(), &format!("{claim} {}", "0".repeat(64))).starts_with("NOAUTH"));
+    assert!(query_text(node.address(), &claim).starts_with("NOAUTH"));
+    assert!(query_text(node.address(), &format!("{claim} {}", "0".repeat(64))).starts_with("NOAUTH"));
 
-    let mut wire = Wire::connect(node.address()).expect("connect");
-    let mut call = |words: &[&str]| text(&wire.call(words).expect("a reply"));
+    let mut conn = RespConnection::connect(node.address()).expect("connect");
+    let mut call = |args: &[&str]| text(&conn.call(args).expect("a reply"));
     call(&["AUTH", "other"]);
     wait::until("the former peer has tried", || {
         let stats = call(&["INFO", "errorstats"]);

@@ -17,7 +17,7 @@ const COUNTERS: usize = 24;
 
 /// The acknowledged writes of a [`Writer`].
 #[derive(Clone, Debug, Default)]
-pub struct Written {
+pub struct AcknowledgedWrites {
     prefix: String,
     keys: Vec<u64>,
     counters: Vec<u64>,
@@ -30,7 +30,7 @@ pub struct Writer {
     /// The number of rounds in which every write was acknowledged.
     rounds: Arc<AtomicU64>,
     stop: Arc<AtomicU64>,
-    thread: JoinHandle<Written>,
+    thread: JoinHandle<AcknowledgedWrites>,
 }
 
 /// Connects a redis-rs cluster client to the running nodes.
@@ -62,7 +62,7 @@ impl Writer {
         let shared = (Arc::clone(&rounds), Arc::clone(&stop));
         let prefix = prefix.to_owned();
         let thread = std::thread::spawn(move || {
-            let mut written = Written { prefix, counters: vec![0; COUNTERS], ..Written::default() };
+            let mut written = AcknowledgedWrites { prefix, counters: vec![0; COUNTERS], ..AcknowledgedWrites::default() };
             let (mut connection, mut number) = (connect_to(&addresses), 0);
             while shared.0.load(Ordering::SeqCst) < shared.1.load(Ordering::SeqCst) {
                 if written.round(&mut connection, &mut number) {
@@ -89,14 +89,14 @@ impl Writer {
     }
 
     /// Stops the writer after at least one more complete round without errors.
-    pub fn finish(self) -> Written {
+    pub fn finish(self) -> AcknowledgedWrites {
         self.stop.store(self.rounds.load(Ordering::SeqCst) + 2, Ordering::SeqCst);
         wait::until("the writer has finished", || self.thread.is_finished().then_some(()));
         self.thread.join().expect("no panic")
     }
 }
 
-impl Written {
+impl AcknowledgedWrites {
     /// Increments every counter and sets as many new keys. Returns whether all writes were
     /// acknowledged.
     fn round(&mut self, connection: &mut ClusterConnection, number: &mut u64) -> bool {
@@ -135,18 +135,18 @@ impl Written {
     }
 
     /// Asserts that no write failed.
-    pub fn saw_no_error(&self) -> &Written {
+    pub fn assert_no_errors(&self) -> &AcknowledgedWrites {
         assert_eq!(self.errors, Vec::<String>::new(), "of {} writes", self.count());
         self
     }
 
     /// Asserts that every acknowledged write is present.
-    pub fn is_all_there(&self, cluster: &Cluster) {
-        self.is_all_there_by(connect(cluster));
+    pub fn assert_present(&self, cluster: &Cluster) {
+        self.assert_present_via(connect(cluster));
     }
 
     /// Like [`Self::assert_present`], on an existing connection.
-    pub fn is_all_there_by(&self, mut connection: ClusterConnection) {
+    pub fn assert_present_via(&self, mut connection: ClusterConnection) {
         for number in &self.keys {
             let key = self.key(*number);
             let found: Option<String> = connection.get(&key).expect("a healthy cluster");

@@ -1,4 +1,4 @@
 //! Dashboard tests: API access control, and the page in a real browser.
 
-mod door;
+mod api;
 mod page;

@@ -21,7 +21,7 @@ fn chromium() -> Option<PathBuf> {
 }
 
 #[test]
-fn people_see_how_the_cluster_is() {
+fn dashboard_shows_failover_and_recovery() {
     let Some(program) = chromium() else {
         eprintln!("skipped: there is no chromium on PATH to look at the dashboard with");
         return;
@@ -31,7 +31,7 @@ fn people_see_how_the_cluster_is() {
         let port = port.to_string();
         Node::start(&["--admin-port", &port, "--cluster-node-timeout", "2000"])
     };
-    let mut cluster = Cluster::form(1, admin.iter().map(start).collect());
+    let mut cluster = Cluster::bootstrap(1, admin.iter().map(start).collect());
     let leader = cluster.leaders()[0];
     // Use the dashboard of a node that is not killed.
     let port = admin[(leader + 1) % admin.len()];
@@ -39,18 +39,18 @@ fn people_see_how_the_cluster_is() {
     assert!(page.contains("dashboard.js"), "it was built without: run make dashboard\n{page}");
 
     let password = "tell nobody";
-    let mut wire =
-        quoris_tests::wire::Wire::connect(cluster.nodes[leader].address()).expect("connect");
-    wire.call(&["CONFIG", "SET", "requirepass", password]).expect("a reply");
+    let mut conn =
+        quoris_tests::client::RespConnection::connect(cluster.nodes[leader].address()).expect("connect");
+    conn.call(&["CONFIG", "SET", "requirepass", password]).expect("a reply");
     let mut command = javascript("tests/clients/dashboard.js");
     command.arg(program).arg(format!("http://127.0.0.1:{port}/")).arg(password);
     let mut browser = Program::start(command);
-    assert_eq!(browser.line(), "ready");
+    assert_eq!(browser.read_line(), "ready");
     cluster.nodes[leader].kill();
-    browser.tell("killed");
-    assert_eq!(browser.line(), "told");
+    browser.write_line("killed");
+    assert_eq!(browser.read_line(), "told");
     cluster.nodes[leader].restart();
-    browser.tell("restarted");
-    println!("{}", browser.line());
-    browser.succeeds();
+    browser.write_line("restarted");
+    println!("{}", browser.read_line());
+    browser.assert_success();
 }

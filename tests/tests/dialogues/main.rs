@@ -15,15 +15,15 @@
 #[path = "../../../node/engine/tests/oracle/grammar.rs"]
 mod grammar;
 
-mod dialogue;
-mod scene;
+mod scenario;
+mod harness;
 mod tolerances;
 mod users;
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
-use dialogue::{Step, dialogue, shorten};
+use scenario::{Step, generate, shrink};
 use grammar::Grammar;
 use quoris_tests::node::Node;
 use quoris_tests::oracle::Redis;
@@ -39,9 +39,9 @@ fn number(name: &str) -> Option<u64> {
 }
 
 /// Prints the seed if a scenario panics.
-struct Seed(u64);
+struct SeedGuard(u64);
 
-impl Drop for Seed {
+impl Drop for SeedGuard {
     fn drop(&mut self) {
         if std::thread::panicking() {
             eprintln!("=== in the scenario of seed {}", self.0);
@@ -52,16 +52,16 @@ impl Drop for Seed {
 /// Runs `steps` on both servers. On a difference, returns the number of steps executed and a
 /// description.
 fn compare(servers: [SocketAddr; 2], count: usize, steps: &[Step]) -> Result<(), (usize, String)> {
-    let [mut ours, mut theirs] = servers.map(|address| scene::Scene::new(address, count));
+    let [mut ours, mut theirs] = servers.map(|address| harness::Harness::new(address, count));
     for (at, step) in steps.iter().enumerate() {
         // After SWAPDB, the order in which blocked clients are served depends on hash table order.
-        if step.swaps() && theirs.has_waiting() {
+        if step.swaps() && theirs.has_blocked() {
             continue;
         }
-        let (ours, theirs) = (ours.act(step), theirs.act(step));
-        let heard = ours.iter().zip(&theirs).enumerate();
+        let (ours, theirs) = (ours.run_step(step), theirs.run_step(step));
+        let received = ours.iter().zip(&theirs).enumerate();
         let different =
-            heard.filter(|(_, (ours, theirs))| !tolerances::is_same(step, ours, theirs));
+            received.filter(|(_, (ours, theirs))| !tolerances::is_same(step, ours, theirs));
         let text: String = different
             .map(|(at, (ours, theirs))| {
                 let (ours, theirs) = (ours.escape_ascii(), theirs.escape_ascii());
@@ -80,7 +80,7 @@ fn compare(servers: [SocketAddr; 2], count: usize, steps: &[Step]) -> Result<(),
 }
 
 #[test]
-fn every_connection_hears_what_redis_would_say() {
+fn every_connection_receives_same_bytes_as_from_redis() {
     let node = Node::start(&["--appendfsync", "no", "--cluster-enabled", "no"]);
     let redis = Redis::start(&[]);
     let servers = [node.address(), redis.address()];
@@ -88,18 +88,18 @@ fn every_connection_hears_what_redis_would_say() {
     let first = number("FROM").unwrap_or(1);
     let (mut shown, mut failed) = (BTreeSet::new(), Vec::new());
     for seed in first..first + number("SEEDS").unwrap_or(SEEDS) {
-        let _told = Seed(seed);
-        let (count, steps) = dialogue(&grammar, seed);
+        let _guard = SeedGuard(seed);
+        let (count, steps) = generate(&grammar, seed);
         let check = |steps: &[Step]| compare(servers, count, steps);
         let Err(failure) = check(&steps) else { continue };
         failed.push(seed);
         if shown.len() == SHOWN_MAX {
             break;
         }
-        let (steps, (_, text)) = shorten(steps, failure, check);
-        let told: String = steps.iter().map(Step::to_string).collect();
+        let (steps, (_, text)) = shrink(steps, failure, check);
+        let transcript: String = steps.iter().map(Step::to_string).collect();
         if shown.insert(steps.last().map(Step::to_string)) {
-            eprintln!("=== seed {seed}, {count} connections\n{told}{text}");
+            eprintln!("=== seed {seed}, {count} connections\n{transcript}{text}");
         }
     }
     assert!(failed.is_empty(), "different with these seeds: {failed:?}");

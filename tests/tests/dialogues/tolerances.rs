@@ -3,25 +3,25 @@
 
 use quoris_resp::Reply;
 
-use super::dialogue::Step;
-use super::scene::is_message;
+use super::scenario::Step;
+use super::harness::is_message;
 
 /// Returns whether a connection received the same bytes, or what Redis 7.2 would send instead.
 pub fn is_same(step: &Step, ours: &[u8], theirs: &[u8]) -> bool {
     let sends_itself = || {
         let says =
-            |name: &[u8]| step.requests.iter().any(|words| words[0].eq_ignore_ascii_case(name));
+            |name: &[u8]| step.requests.iter().any(|args| args[0].eq_ignore_ascii_case(name));
         says(b"exec") || says(b"publish") || says(b"spublish")
     };
     ours == theirs
         || text(ours) == since_72(&text(theirs))
-        || is_told_why(&text(ours), &text(theirs))
+        || is_specific_xreadgroup_error(&text(ours), &text(theirs))
         || sends_itself() && without_messages(ours) == without_messages(theirs)
 }
 
 /// Decodes lossily, because Quoris replaces invalid UTF-8 that an error message echoes.
-fn text(heard: &[u8]) -> String {
-    String::from_utf8_lossy(heard).into_owned()
+fn text(received: &[u8]) -> String {
+    String::from_utf8_lossy(received).into_owned()
 }
 
 /// Redis 7.2 names the command in lower case.
@@ -30,7 +30,7 @@ fn since_72(theirs: &str) -> String {
 }
 
 /// Redis 7.2 replies to a blocked `XREADGROUP` with the specific error when its key disappears.
-fn is_told_why(ours: &str, theirs: &str) -> bool {
+fn is_specific_xreadgroup_error(ours: &str, theirs: &str) -> bool {
     theirs == "-UNBLOCKED the stream key no longer exists\r\n"
         && ["-WRONGTYPE ", "-NOGROUP "].iter().any(|code| ours.starts_with(code))
 }
@@ -38,14 +38,14 @@ fn is_told_why(ours: &str, theirs: &str) -> bool {
 /// Strips push messages, whose position varies by version. A message to the sender follows the
 /// reply since Redis 7.2, but precedes it in 7.0. Inside a transaction, 7.0 puts it among the
 /// replies, as does 7.2 with RESP2.
-fn without_messages(heard: &[u8]) -> Vec<u8> {
-    let (mut rest, mut kept) = (heard, Vec::new());
-    while let Some((first, behind)) = rest.split_first() {
+fn without_messages(received: &[u8]) -> Vec<u8> {
+    let (mut rest, mut kept) = (received, Vec::new());
+    while let Some((first, tail)) = rest.split_first() {
         match Reply::parse(rest) {
             Ok(Some((reply, length))) if is_message(&reply) => rest = &rest[length..],
             _ => {
                 kept.push(*first);
-                rest = behind;
+                rest = tail;
             }
         }
     }

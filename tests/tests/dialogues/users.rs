@@ -6,13 +6,13 @@ use std::fmt::Write as _;
 use quoris_resp::Reply;
 use quoris_tests::node::Node;
 use quoris_tests::oracle::Redis;
-use quoris_tests::wire::{Wire, text};
+use quoris_tests::client::{RespConnection, text};
 
 use super::number;
 
 /// The default total number of rules.
 const RULES: u64 = 400;
-const RULES_OF_ONE: u64 = 12;
+const RULES_PER_USER: u64 = 12;
 
 const COMMANDS: &[&str] = &[
     "get",
@@ -135,9 +135,9 @@ const REQUESTS: &[&str] = &[
 ];
 
 /// A seeded generator of ACL rules.
-struct Dice(u64);
+struct RuleGenerator(u64);
 
-impl Dice {
+impl RuleGenerator {
     fn below(&mut self, bound: usize) -> usize {
         self.0 = self.0.wrapping_mul(0x5851_f42d_4c95_7f2d).wrapping_add(0x1405_7b7e_f767_814f);
         (self.0 >> 33) as usize % bound
@@ -177,17 +177,17 @@ impl Dice {
 
 /// How much of a user's description must match.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Likeness {
+enum Strictness {
     Full,
     /// Only passwords, keys and channels: before Redis 7.2, commands were listed in another order
     /// and some had other categories.
-    Rights,
+    Partial,
 }
 
 /// Returns the parts of an `ACL GETUSER` reply that must match.
-fn described(reply: &Reply, likeness: Likeness) -> String {
+fn described(reply: &Reply, strictness: Strictness) -> String {
     let mut text = format!("{reply:?}");
-    if likeness == Likeness::Rights {
+    if strictness == Strictness::Partial {
         let fields = reply.as_slice().unwrap_or_default().chunks_exact(2);
         let is_same = |name: &str| matches!(name, "passwords" | "keys" | "channels");
         text.clear();
@@ -198,51 +198,51 @@ fn described(reply: &Reply, likeness: Likeness) -> String {
     text
 }
 
-fn compare(ours: &Node, theirs: &Redis, likeness: Likeness) {
+fn compare(ours: &Node, theirs: &Redis, strictness: Strictness) {
     let seed = number("FROM").unwrap_or(1);
-    let mut dice = Dice(seed);
+    let mut generator = RuleGenerator(seed);
     let [mut ours, mut theirs] = [ours.address(), theirs.address()]
-        .map(|address| Wire::connect(address).expect("connect"));
+        .map(|address| RespConnection::connect(address).expect("connect"));
     let mut both =
-        |words: &[&str]| [&mut ours, &mut theirs].map(|wire| wire.call(words).expect("a reply"));
+        |args: &[&str]| [&mut ours, &mut theirs].map(|conn| conn.call(args).expect("a reply"));
     let mut history = Vec::new();
     for round in 0..number("RULES").unwrap_or(RULES) {
-        let name = format!("user{}", round / RULES_OF_ONE);
-        let rule = dice.rule();
-        if likeness == Likeness::Rights && rule.contains('@') && !rule.contains("@all") {
+        let name = format!("user{}", round / RULES_PER_USER);
+        let rule = generator.rule();
+        if strictness == Strictness::Partial && rule.contains('@') && !rule.contains("@all") {
             continue;
         }
-        if round % RULES_OF_ONE == 0 {
+        if round % RULES_PER_USER == 0 {
             history.clear();
         }
         history.push(rule.clone());
-        let told = format!("seed {seed}, {name}: {history:?}");
+        let context = format!("seed {seed}, {name}: {history:?}");
         let [ours, theirs] = both(&["ACL", "SETUSER", &name, &rule]);
-        assert_eq!(ours, theirs, "{told}");
+        assert_eq!(ours, theirs, "{context}");
         let [ours, theirs] = both(&["ACL", "GETUSER", &name]);
-        assert_eq!(described(&ours, likeness), described(&theirs, likeness), "{told}");
+        assert_eq!(described(&ours, strictness), described(&theirs, strictness), "{context}");
         for _ in 0..6 {
-            let request = dice.pick(REQUESTS);
-            let words: Vec<_> =
+            let request = generator.pick(REQUESTS);
+            let args: Vec<_> =
                 ["ACL", "DRYRUN", &name].into_iter().chain(request.split(' ')).collect();
-            let [ours, theirs] = both(&words).map(|reply| text(&reply));
+            let [ours, theirs] = both(&args).map(|reply| text(&reply));
             // Before 7.2, the user was not named.
             let theirs = theirs.replace("This user has", &format!("User {name} has"));
-            assert_eq!(ours, theirs, "{told}: {request}");
+            assert_eq!(ours, theirs, "{context}: {request}");
         }
     }
-    if likeness == Likeness::Full {
+    if strictness == Strictness::Full {
         let [ours, theirs] = both(&["ACL", "LIST"]);
         assert_eq!(ours, theirs);
     }
 }
 
 #[test]
-fn rules_make_the_same_users_as_in_redis() {
+fn acl_rules_match_redis() {
     let node = Node::start(&["--appendfsync", "no"]);
-    compare(&node, &Redis::start(&[]), Likeness::Rights);
+    compare(&node, &Redis::start(&[]), Strictness::Partial);
     let node = Node::start(&["--appendfsync", "no"]);
     if let Some(newer) = Redis::start_newest(&[]) {
-        compare(&node, &newer, Likeness::Full);
+        compare(&node, &newer, Strictness::Full);
     }
 }

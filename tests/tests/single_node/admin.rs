@@ -4,15 +4,15 @@ use quoris_tests::http::get;
 use quoris_tests::node::Node;
 use quoris_tests::ports::free_port;
 use quoris_tests::program::python;
-use quoris_tests::wire::ask;
+use quoris_tests::client::query;
 
 #[test]
-fn prometheus_reads_the_metrics() {
+fn prometheus_client_parses_metrics() {
     let admin = free_port();
     let node = Node::start(&["--admin-port", &admin.to_string()]);
     let port = node.address().port();
     for line in ["SET key value", "GET key", "GET none", "SET other value EX 1000", "GET"] {
-        ask(node.address(), line).expect("a reply");
+        query(node.address(), line).expect("a reply");
     }
     let mut reader = python("tests/clients/metrics.py");
     reader.arg(format!("http://127.0.0.1:{admin}/metrics")).args([
@@ -41,18 +41,18 @@ redis_keyspace_hits_total port={port} 1.0
 redis_keyspace_misses_total port={port} 1.0
 redis_up port={port} 1.0"
     );
-    let told = String::from_utf8_lossy(&output.stdout);
+    let samples = String::from_utf8_lossy(&output.stdout);
     // The number of startup PINGs varies.
-    let told = told.lines().filter(|line| !line.contains("cmd=ping"));
-    assert_eq!(told.collect::<Vec<_>>().join("\n"), expected);
+    let samples = samples.lines().filter(|line| !line.contains("cmd=ping"));
+    assert_eq!(samples.collect::<Vec<_>>().join("\n"), expected);
 }
 
 #[test]
-fn a_stranger_sees_nothing_but_health() {
+fn only_health_checks_are_unauthenticated() {
     let admin = free_port();
     let node = Node::start(&["--admin-port", &admin.to_string()]);
     let port = node.address().port();
-    ask(node.address(), "CONFIG SET requirepass secret").expect("a reply");
+    query(node.address(), "CONFIG SET requirepass secret").expect("a reply");
     let status = |path: &str, header: &str| get(admin, path, header)[..12].to_owned();
     assert_eq!(status("/metrics", ""), "HTTP/1.1 401");
     // default:wrong, and default:secret.

@@ -2,7 +2,7 @@
 
 use quoris_resp::Reply;
 use quoris_tests::node::Node;
-use quoris_tests::wire::{Wire, text};
+use quoris_tests::client::{RespConnection, text};
 
 /// An advisory, a request with `|` between its words, and part of the expected reply.
 const CASES: &[(&str, &str, &str)] = &[
@@ -48,8 +48,8 @@ const CASES: &[(&str, &str, &str)] = &[
 #[test]
 fn requests_from_advisories_get_ordinary_replies() {
     let node = Node::start(&[]);
-    let mut wire = Wire::connect(node.address()).expect("connect");
-    let mut call = |request: &str| match wire
+    let mut conn = RespConnection::connect(node.address()).expect("connect");
+    let mut call = |request: &str| match conn
         .call(&request.split('|').collect::<Vec<_>>())
         .expect("the node answers")
     {

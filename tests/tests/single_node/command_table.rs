@@ -10,13 +10,13 @@ use std::net::SocketAddr;
 use quoris_resp::Reply;
 use quoris_tests::node::Node;
 use quoris_tests::oracle::Redis;
-use quoris_tests::wire::ask;
+use quoris_tests::client::query;
 
 const NAMES: &str = include_str!("../../../node/gateway/src/commands/command/redis_8_8_names.txt");
 const TABLE: &str = include_str!("../../../node/gateway/src/commands/command/redis_8_8.txt");
 
 /// Commands whose documented arguments differ from Redis, with the reason.
-const OTHERWISE: &[(&str, &str)] = &[
+const KNOWN_DIFFERENCES: &[(&str, &str)] = &[
     ("bitcount", "one position is enough, as in Valkey"),
     ("client|kill", "filters stand next to each other"),
     ("cluster|migration", "it can pause and resume"),
@@ -37,7 +37,7 @@ fn word(reply: &Reply) -> &str {
 
 /// Describes every command and subcommand, except those of modules, in one line each.
 fn lines(server: SocketAddr) -> BTreeSet<String> {
-    let reply = ask(server, "COMMAND").expect("a reply");
+    let reply = query(server, "COMMAND").expect("a reply");
     let mut rest: Vec<&Reply> = reply.as_slice().expect("a list").iter().collect();
     let mut lines = BTreeSet::new();
     while let Some(command) = rest.pop() {
@@ -56,7 +56,7 @@ fn name(line: &str) -> &str {
 }
 
 #[test]
-fn the_tables_of_commands_are_those_of_redis() {
+fn reference_tables_match_redis() {
     let Some(redis) = Redis::start_newest(&[]) else { return };
     let lines = lines(redis.address());
     let names: Vec<&str> = NAMES.lines().filter(|line| !line.starts_with('#')).map(name).collect();
@@ -86,22 +86,22 @@ fn grammar(argument: &Reply) -> String {
         "block" => format!("{{{}}}", inner.join(" ")),
         kind => kind.to_owned(),
     };
-    let mut told = format!("{} {own}", text("token").unwrap_or_default()).trim().to_owned();
+    let mut syntax = format!("{} {own}", text("token").unwrap_or_default()).trim().to_owned();
     if has("multiple") {
-        told += if has("multiple_token") { " ... with its word" } else { " ..." };
+        syntax += if has("multiple_token") { " ... with its word" } else { " ..." };
     }
-    if has("optional") { format!("[{told}]") } else { told }
+    if has("optional") { format!("[{syntax}]") } else { syntax }
 }
 
 /// Returns the syntax of every command and subcommand.
 fn grammars(server: SocketAddr) -> BTreeMap<String, String> {
-    let reply = ask(server, "COMMAND DOCS").expect("a reply");
+    let reply = query(server, "COMMAND DOCS").expect("a reply");
     let (mut rest, mut grammars) = (vec![&reply], BTreeMap::new());
     while let Some(map) = rest.pop() {
         for pair in map.as_slice().expect("a map").chunks(2) {
             let arguments = get(&pair[1], "arguments").and_then(Reply::as_slice);
-            let told: Vec<String> = arguments.unwrap_or_default().iter().map(grammar).collect();
-            grammars.insert(word(&pair[0]).to_owned(), told.join(" "));
+            let syntax: Vec<String> = arguments.unwrap_or_default().iter().map(grammar).collect();
+            grammars.insert(word(&pair[0]).to_owned(), syntax.join(" "));
             rest.extend(get(&pair[1], "subcommands"));
         }
     }
@@ -109,14 +109,14 @@ fn grammars(server: SocketAddr) -> BTreeMap<String, String> {
 }
 
 #[test]
-fn arguments_are_documented_as_by_redis() {
+fn command_docs_match_redis() {
     let Some(redis) = Redis::start_newest(&[]) else { return };
     let node = Node::start(&["--appendfsync", "no"]);
     let (ours, theirs) = (grammars(node.address()), grammars(redis.address()));
     let mut differences = Vec::new();
     for (name, theirs) in &theirs {
         let Some(ours) = ours.get(name) else { continue };
-        let is_known = OTHERWISE.iter().any(|(other, _)| other == name);
+        let is_known = KNOWN_DIFFERENCES.iter().any(|(other, _)| other == name);
         if (ours != theirs) != is_known {
             differences.push(format!("{name}\n- {theirs}\n+ {ours}"));
         }

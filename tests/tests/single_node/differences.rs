@@ -6,7 +6,7 @@ use std::fs;
 use quoris_tests::binaries::root;
 use quoris_tests::node::Node;
 use quoris_tests::oracle::Redis;
-use quoris_tests::wire::{Wire, ask, say, text};
+use quoris_tests::client::{RespConnection, query, query_text, text};
 
 /// Directives that the test cannot change without losing its connection or affecting the machine.
 const UNTOUCHED: [&str; 10] = [
@@ -33,17 +33,17 @@ fn listed(heading: &str) -> BTreeSet<String> {
     section.unwrap_or_default().split('`').skip(1).step_by(2).map(str::to_owned).collect()
 }
 
-fn set(wire: &mut Wire, name: &str, value: &str) -> String {
-    text(&wire.call(&["CONFIG", "SET", name, value]).unwrap())
+fn set(conn: &mut RespConnection, name: &str, value: &str) -> String {
+    text(&conn.call(&["CONFIG", "SET", name, value]).unwrap())
 }
 
-fn get(wire: &mut Wire, pattern: &str) -> BTreeMap<String, String> {
-    let reply = wire.call(&["CONFIG", "GET", pattern]).unwrap();
+fn get(conn: &mut RespConnection, pattern: &str) -> BTreeMap<String, String> {
+    let reply = conn.call(&["CONFIG", "GET", pattern]).unwrap();
     reply.as_slice().unwrap().chunks(2).map(|pair| (text(&pair[0]), text(&pair[1]))).collect()
 }
 
 /// Values to try: some of every kind, and those that Redis's error messages name.
-fn candidates(redis: &mut Wire, name: &str) -> Vec<String> {
+fn candidates(redis: &mut RespConnection, name: &str) -> Vec<String> {
     let mut values = "yes no -1 0 1 1000 1mb 50% 2147483648".to_owned();
     let error = set(redis, name, "-9223372036854775807");
     if let Some((_, choices)) = error.split_once("following: ") {
@@ -61,7 +61,7 @@ fn candidates(redis: &mut Wire, name: &str) -> Vec<String> {
 fn directive_values_match_or_are_listed() {
     let (node, server) = (Node::start(&[]), redis(&[]));
     let [mut ours, mut theirs] =
-        [node.address(), server.address()].map(|it| Wire::connect(it).unwrap());
+        [node.address(), server.address()].map(|it| RespConnection::connect(it).unwrap());
     let (our_defaults, their_defaults) = (get(&mut ours, "*"), get(&mut theirs, "*"));
     let listed = listed("Directive values");
     let mut unlisted = Vec::new();
@@ -83,8 +83,8 @@ fn directive_values_match_or_are_listed() {
                 }
             }
         }
-        for wire in [&mut ours, &mut theirs] {
-            set(wire, name, default);
+        for conn in [&mut ours, &mut theirs] {
+            set(conn, name, default);
         }
     }
     assert!(unlisted.is_empty(), "{unlisted:#?}");
@@ -99,16 +99,16 @@ fn info_fields_match_or_are_listed() {
     for command in ["SET key value", "HOTKEYS START METRICS 1 CPU", "HOTKEYS STOP", "HOTKEYS RESET"]
     {
         let [ours, theirs] = servers.map(|address| {
-            assert_eq!(say(address, command), "OK");
-            say(address, "INFO hotkeys").lines().take(2).collect::<Vec<_>>().join(" ")
+            assert_eq!(query_text(address, command), "OK");
+            query_text(address, "INFO hotkeys").lines().take(2).collect::<Vec<_>>().join(" ")
         });
         assert_eq!(ours, theirs, "after {command}");
     }
 
     let [ours, theirs] = servers.map(|address| {
-        say(address, "HOTKEYS START METRICS 1 CPU");
+        query_text(address, "HOTKEYS START METRICS 1 CPU");
         let mut names = BTreeSet::new();
-        for section in say(address, "INFO everything").split("# ").skip(1) {
+        for section in query_text(address, "INFO everything").split("# ").skip(1) {
             let mut lines = section.lines();
             let title = lines.next().unwrap().to_owned();
             let fields = lines.filter_map(|line| Some(line.split_once(':')?.0));
@@ -137,16 +137,16 @@ fn acl_files_saved_by_redis_and_valkey_load() {
         let mut rules = "on nopass (~b* +get) ~a* +@all".to_owned();
         if !is_valkey {
             rules.push_str(" -@array");
-            let commands = ask(server.address(), "ACL CAT array").unwrap();
+            let commands = query(server.address(), "ACL CAT array").unwrap();
             rules
                 .extend(commands.as_slice().unwrap().iter().flat_map(|it| [" +".into(), text(it)]));
         }
-        assert_eq!(say(server.address(), &format!("ACL SETUSER ann {rules}")), "OK");
-        assert_eq!(say(server.address(), "ACL SAVE"), "OK");
+        assert_eq!(query_text(server.address(), &format!("ACL SETUSER ann {rules}")), "OK");
+        assert_eq!(query_text(server.address(), "ACL SAVE"), "OK");
 
         let node = Node::start(&flags);
         for (request, is_allowed) in [("set a 1", true), ("get b", true), ("set b 1", false)] {
-            let reply = say(node.address(), &format!("ACL DRYRUN ann {request}"));
+            let reply = query_text(node.address(), &format!("ACL DRYRUN ann {request}"));
             assert_eq!(reply == "OK", is_allowed, "{request}: {reply}");
         }
     }

@@ -4,7 +4,7 @@ use quoris_resp::Reply;
 use quoris_tests::cluster::Cluster;
 use quoris_tests::node::Node;
 use quoris_tests::wait;
-use quoris_tests::wire::{Wire, info, say, text};
+use quoris_tests::client::{RespConnection, info, query_text, text};
 
 const OOM: &str = "OOM command not allowed when used memory > 'maxmemory'.";
 const MB: u64 = 1 << 20;
@@ -12,15 +12,15 @@ const MB: u64 = 1 << 20;
 /// A node whose address space is limited, so that a failure cannot exhaust the machine.
 fn limited(megabytes: u64, arguments: &[&str]) -> Node {
     let limit = format!("--as={}", megabytes * MB);
-    Node::start_by(&["prlimit", &limit], arguments)
+    Node::start_with_launcher(&["prlimit", &limit], arguments)
 }
 
 /// Sends all requests at once and returns their replies.
 fn pipeline(node: &Node, lines: impl IntoIterator<Item = String>) -> Vec<Reply> {
     let lines: Vec<String> = lines.into_iter().map(|line| line + "\r\n").collect();
-    let mut wire = Wire::connect(node.address()).unwrap();
-    wire.send(lines.concat().as_bytes()).unwrap();
-    lines.iter().map(|_| wire.reply().unwrap()).collect()
+    let mut conn = RespConnection::connect(node.address()).unwrap();
+    conn.send(lines.concat().as_bytes()).unwrap();
+    lines.iter().map(|_| conn.reply().unwrap()).collect()
 }
 
 fn in_multi(lines: impl IntoIterator<Item = String>) -> impl Iterator<Item = String> {
@@ -37,10 +37,10 @@ fn used(node: &Node) -> u64 {
 
 /// Restarts a node and checks that it has the same keys.
 fn restart(node: &mut Node) {
-    let keys = say(node.address(), "DBSIZE");
+    let keys = query_text(node.address(), "DBSIZE");
     node.kill();
     node.restart();
-    wait::until("the log is replayed", || (say(node.address(), "DBSIZE") == keys).then_some(()));
+    wait::until("the log is replayed", || (query_text(node.address(), "DBSIZE") == keys).then_some(()));
 }
 
 #[test]
@@ -55,12 +55,12 @@ fn streams_survive_a_snapshot_whatever_was_deleted() {
     }
     // Two snapshots, so that the log no longer reaches back to the start.
     for _ in 0..2 {
-        say(node.address(), "INCR n");
-        assert_eq!(say(node.address(), "SAVE"), "OK");
+        query_text(node.address(), "INCR n");
+        assert_eq!(query_text(node.address(), "SAVE"), "OK");
     }
     restart(&mut node);
     assert!(!node.log().contains("damaged"), "{}", node.log());
-    assert_eq!(say(node.address(), "XLEN x"), "2");
+    assert_eq!(query_text(node.address(), "XLEN x"), "2");
 }
 
 #[test]
@@ -79,7 +79,7 @@ fn a_pipeline_is_refused_once_maxmemory_is_exceeded() {
         "SUNIONSTORE k:# set",
         "SORT set ALPHA STORE k:#",
     ] {
-        say(node.address(), "FLUSHALL");
+        query_text(node.address(), "FLUSHALL");
         let sources = [format!("EVAL \"{members}\" 1 set"), "SETRANGE string 2000000 x".to_owned()];
         wait::until("the memory is free again", || {
             (used(&node) < 14 * MB && refused(&pipeline(&node, sources.clone())) == 0).then_some(())
@@ -87,7 +87,7 @@ fn a_pipeline_is_refused_once_maxmemory_is_exceeded() {
         let replies = pipeline(&node, (0..60).map(|n| request.replace("k:#", &format!("k:{n}"))));
         assert!((45..58).contains(&refused(&replies)), "{request}: {}", refused(&replies));
         assert!(used(&node) < 32 * MB, "{request}: {}", used(&node));
-        assert!(say(node.address(), "SET small 1").contains(OOM));
+        assert!(query_text(node.address(), "SET small 1").contains(OOM));
     }
 }
 
@@ -96,7 +96,7 @@ fn a_transaction_that_does_not_fit_is_aborted() {
     let node = limited(2048, &["--maxmemory", "100mb"]);
     let replies = pipeline(&node, in_multi((0..60).map(|n| format!("SETRANGE k:{n} 10000000 x"))));
     assert!(text(&replies[61]).contains("EXECABORT") && refused(&replies) == 1);
-    assert_eq!(say(node.address(), "DBSIZE"), "0");
+    assert_eq!(query_text(node.address(), "DBSIZE"), "0");
     // Writes to the same key do not add up.
     let replies =
         pipeline(&node, in_multi((0..60).map(|n| format!("SETBIT k {} 1", 80_000_000 + n))));
@@ -104,9 +104,9 @@ fn a_transaction_that_does_not_fit_is_aborted() {
 }
 
 #[test]
-fn eviction_makes_room_for_a_pipeline() {
+fn eviction_frees_memory_for_pipeline() {
     let node = limited(2048, &["--maxmemory", "100mb", "--maxmemory-policy", "allkeys-lru"]);
-    assert!(say(node.address(), "SETBIT b 4294967295 1").contains(OOM));
+    assert!(query_text(node.address(), "SETBIT b 4294967295 1").contains(OOM));
     let replies = pipeline(&node, (0..40).map(|n| format!("SETRANGE k:{n} 10000000 x")));
     assert_eq!(refused(&replies), 0);
     wait::until("keys are evicted", || (used(&node) < 110 * MB).then_some(()));
@@ -116,9 +116,9 @@ fn eviction_makes_room_for_a_pipeline() {
 fn a_write_beyond_the_limit_of_the_process_is_not_proposed() {
     for arguments in [&["--maxmemory", "50mb"][..], &[]] {
         let mut node = limited(400, arguments);
-        assert!(say(node.address(), "SETBIT b 4294967295 1").contains(OOM));
+        assert!(query_text(node.address(), "SETBIT b 4294967295 1").contains(OOM));
         let script = ["EVAL", "redis.call('setbit', 'b', 4294967295, 1)", "0"];
-        assert!(text(&Wire::connect(node.address()).unwrap().call(&script).unwrap()).contains(OOM));
+        assert!(text(&RespConnection::connect(node.address()).unwrap().call(&script).unwrap()).contains(OOM));
         let replies = pipeline(&node, (0..100).map(|n| format!("SETRANGE k:{n} 10000000 x")));
         assert!((30..100).contains(&refused(&replies)), "{}", refused(&replies));
         restart(&mut node);
@@ -138,8 +138,8 @@ fn a_lower_maxmemory_applies_to_the_next_write() {
 #[test]
 fn replies_and_requests_stay_within_the_limit_of_the_process() {
     let mut node = limited(400, &[]);
-    say(node.address(), "SETRANGE k 10000000 x");
-    assert!(say(node.address(), &format!("MGET{}", " k".repeat(50))).contains("OOM"));
+    query_text(node.address(), "SETRANGE k 10000000 x");
+    assert!(query_text(node.address(), &format!("MGET{}", " k".repeat(50))).contains("OOM"));
     let gets = |get: &str| format!("{get}\r\n").repeat(200);
     for requests in [
         format!("MULTI\r\n{}EXEC\r\n", gets("GET k")),
@@ -147,15 +147,15 @@ fn replies_and_requests_stay_within_the_limit_of_the_process() {
         format!("SET a 1\r\n{}", gets("GET k")),
         format!("MULTI\r\n{}EXEC\r\n", "SELECT 1\r\nSET a 1\r\nFLUSHDB\r\n".repeat(1500)),
     ] {
-        let mut wire = Wire::connect(node.address()).unwrap();
-        wire.send(format!("{requests}QUIT\r\n").as_bytes()).unwrap();
+        let mut conn = RespConnection::connect(node.address()).unwrap();
+        conn.send(format!("{requests}QUIT\r\n").as_bytes()).unwrap();
         // The client may be disconnected instead of answered.
-        drop(wire.read_to_end());
-        assert_eq!(say(node.address(), "STRLEN k"), "10000001");
+        drop(conn.read_to_end());
+        assert_eq!(query_text(node.address(), "STRLEN k"), "10000001");
     }
-    let mut wire = Wire::connect(node.address()).unwrap();
-    wire.send(b"*3\r\n$3\r\nSET\r\n$1\r\nv\r\n$500000000\r\n").unwrap();
-    assert!((0..500).any(|_| wire.send(&vec![b'x'; 1_000_000]).is_err()));
+    let mut conn = RespConnection::connect(node.address()).unwrap();
+    conn.send(b"*3\r\n$3\r\nSET\r\n$1\r\nv\r\n$500000000\r\n").unwrap();
+    assert!((0..500).any(|_| conn.send(&vec![b'x'; 1_000_000]).is_err()));
     restart(&mut node);
 }
 
@@ -163,26 +163,26 @@ fn replies_and_requests_stay_within_the_limit_of_the_process() {
 fn replicas_with_other_limits_reach_the_same_decisions() {
     let mut cluster = Cluster::start(1, 3, &["--cluster-node-timeout", "5000"]);
     let (leader, followers) = (cluster.leader_of("k"), cluster.followers_of("k"));
-    say(cluster.nodes[leader].address(), "CONFIG SET maxmemory 40mb");
-    say(cluster.nodes[followers[0]].address(), "CONFIG SET maxmemory 1");
+    query_text(cluster.nodes[leader].address(), "CONFIG SET maxmemory 40mb");
+    query_text(cluster.nodes[followers[0]].address(), "CONFIG SET maxmemory 1");
     // The leader cannot foresee the size of a source that the transaction itself creates.
     let copies = (0..30).map(|n| format!("COPY {{k}} {{k}}:{n}"));
     let lines = ["SETRANGE {k} 10000000 x".to_owned()].into_iter().chain(copies);
     pipeline(&cluster.nodes[leader], in_multi(lines));
-    let keys = say(cluster.nodes[leader].address(), "DBSIZE");
+    let keys = query_text(cluster.nodes[leader].address(), "DBSIZE");
     assert!((2..9).contains(&keys.parse::<u32>().unwrap()), "{keys}");
     cluster.nodes[followers[1]].kill();
     cluster.nodes[followers[1]].restart();
     for follower in followers {
         let address = cluster.nodes[follower].address();
         wait::until("the follower has the same keys", || {
-            (say(address, "DBSIZE") == keys).then_some(())
+            (query_text(address, "DBSIZE") == keys).then_some(())
         });
     }
 }
 
 #[test]
-fn the_key_that_a_command_uses_is_the_key_that_is_checked() {
+fn acl_checks_keys_that_command_actually_uses() {
     let node = Node::start(&[]);
     for line in [
         "ACL SETUSER app on nopass +@all ~app:* ~STREAMS",
@@ -191,7 +191,7 @@ fn the_key_that_a_command_uses_is_the_key_that_is_checked() {
         "XADD secret 1-0 f v",
         "XGROUP CREATE secret g 0",
     ] {
-        say(node.address(), line);
+        query_text(node.address(), line);
     }
     for line in [
         "GEORADIUS app:g 1 1 10 km STORE app:x STORE other",
@@ -201,15 +201,15 @@ fn the_key_that_a_command_uses_is_the_key_that_is_checked() {
         let replies = pipeline(&node, ["AUTH app x".to_owned(), line.to_owned()]);
         assert!(text(&replies[1]).contains("NOPERM"), "{line}: {:?}", replies[1]);
     }
-    assert_eq!(say(node.address(), "GET other"), "kept");
+    assert_eq!(query_text(node.address(), "GET other"), "kept");
 }
 
 #[test]
 fn scripts_stay_within_the_memory_of_the_process() {
     const SHARED: &str = "local s, t = ('x'):rep(2e6), {} for i = 1, 120 do t[i] = s end";
     let mut node = limited(400, &["--maxmemory", "50mb"]);
-    let mut wire = Wire::connect(node.address()).unwrap();
-    wire.call(&["SETRANGE", "k", "4000000", "x"]).unwrap();
+    let mut conn = RespConnection::connect(node.address()).unwrap();
+    conn.call(&["SETRANGE", "k", "4000000", "x"]).unwrap();
     let scripts = [
         "return #string.rep('x', 200000000)".to_owned(),
         "local s = 'x' for i = 1, 28 do s = s .. s end return #s".to_owned(),
@@ -225,14 +225,14 @@ fn scripts_stay_within_the_memory_of_the_process() {
     ];
     for script in &scripts {
         for command in ["EVAL", "EVAL_RO"] {
-            let reply = wire.call(&[command, script, "0"]).unwrap();
+            let reply = conn.call(&[command, script, "0"]).unwrap();
             assert!(reply.as_error().is_some(), "{command} {script:.100}");
         }
     }
     let library = "#!lua name=l\nlocal s = 'x' for i = 1, 28 do s = s .. s end";
-    assert!(wire.call(&["FUNCTION", "LOAD", library]).unwrap().as_error().is_some());
+    assert!(conn.call(&["FUNCTION", "LOAD", library]).unwrap().as_error().is_some());
     assert_eq!(
-        text(&wire.call(&["EVAL", "return #redis.call('get', 'k')", "0"]).unwrap()),
+        text(&conn.call(&["EVAL", "return #redis.call('get', 'k')", "0"]).unwrap()),
         "4000001"
     );
     restart(&mut node);

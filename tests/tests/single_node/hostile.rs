@@ -13,7 +13,7 @@ use std::time::Duration;
 use quoris_tests::certificates::Authority;
 use quoris_tests::node::Node;
 use quoris_tests::ports::free_port;
-use quoris_tests::wire::{Wire, say, text};
+use quoris_tests::client::{RespConnection, query_text, text};
 use quoris_tests::{http, wait};
 use serde_json::json;
 
@@ -51,10 +51,10 @@ impl Target {
         self.node.address().port()
     }
 
-    fn login(&self) -> Wire {
-        let mut wire = Wire::connect(self.node.address()).unwrap();
-        assert_eq!(text(&wire.call(&["AUTH", PASSWORD]).unwrap()), "OK");
-        wire
+    fn login(&self) -> RespConnection {
+        let mut conn = RespConnection::connect(self.node.address()).unwrap();
+        assert_eq!(text(&conn.call(&["AUTH", PASSWORD]).unwrap()), "OK");
+        conn
     }
 
     fn assert_probes_answer(&self) {
@@ -108,14 +108,14 @@ fn unauthenticated_connections_do_not_hold_client_slots() {
     let target = Target::start(&[], &["--maxclients", "3"]);
     let ports = [target.port(), target.tls];
     let flood: Vec<_> = (0..200).map(|number| send(ports[number % 2], b"")).collect();
-    let mut late = Wire::connect(target.node.address()).unwrap();
+    let mut late = RespConnection::connect(target.node.address()).unwrap();
     assert!(text(&late.call(&["PING"]).unwrap()).starts_with("NOAUTH"));
     let _clients = [target.login(), target.login(), target.login()];
     assert!(flood.iter().filter(|stream| is_closed(stream)).count() > 0);
     // The limit holds for a connection that was accepted while there was room.
     let full = "ERR max number of clients reached";
     assert_eq!(text(&late.call(&["AUTH", PASSWORD]).unwrap()), full);
-    assert_eq!(text(&Wire::connect(target.node.address()).unwrap().reply().unwrap()), full);
+    assert_eq!(text(&RespConnection::connect(target.node.address()).unwrap().reply().unwrap()), full);
 }
 
 #[test]
@@ -157,7 +157,7 @@ fn a_foreign_host_name_needs_a_real_password_on_every_route() {
     let flags = ["--admin-port", &admin.to_string(), "--cluster-announce-hostname", "db.example"];
     let node = Node::start(&flags);
     let evil = "Host: evil.example\r\n";
-    let login = |head: &str, body| http::ask(admin, "login", head, &body);
+    let login = |head: &str, body| http::post_api(admin, "login", head, &body);
     let metrics = |head: &str| http::get(admin, "/metrics", head)[9..12].to_owned();
 
     assert_eq!(login(evil, json!({"password": "any"})).0, 403);
@@ -169,11 +169,11 @@ fn a_foreign_host_name_needs_a_real_password_on_every_route() {
     let session = login("", json!({})).1["session"].as_str().unwrap().to_owned();
     for path in ["run", "survey", "directives"] {
         let head = format!("{evil}Quoris-Session: {session}\r\n");
-        assert_eq!(http::ask(admin, path, &head, &json!({"commands": [["PING"]]})).0, 403);
+        assert_eq!(http::post_api(admin, path, &head, &json!({"commands": [["PING"]]})).0, 403);
     }
 
-    assert_eq!(say(node.address(), "ACL SETUSER guest on nopass +@all"), "OK");
-    assert_eq!(say(node.address(), "CONFIG SET requirepass word"), "OK");
+    assert_eq!(query_text(node.address(), "ACL SETUSER guest on nopass +@all"), "OK");
+    assert_eq!(query_text(node.address(), "CONFIG SET requirepass word"), "OK");
     assert_eq!(login(evil, json!({"user": "guest", "password": "any"})).0, 403);
     assert_eq!(login(evil, json!({"password": "word"})).0, 200);
 }
@@ -181,8 +181,8 @@ fn a_foreign_host_name_needs_a_real_password_on_every_route() {
 #[test]
 fn a_node_without_enough_descriptors_refuses_to_start() {
     let launcher = ["unshare", "--map-root-user", "prlimit", "--nofile=48:48"];
-    let ended = Node::prepare(&launcher, &[]).run_to_end();
-    assert!(ended.code == Some(1) && ended.stderr.contains("raise ulimit -n"), "{ended:?}");
+    let result = Node::prepare(&launcher, &[]).run_until_exit();
+    assert!(result.code == Some(1) && result.stderr.contains("raise ulimit -n"), "{result:?}");
 }
 
 /// `SplitMix64`.

@@ -10,17 +10,17 @@ use std::net::SocketAddr;
 use quoris_resp::Reply;
 use quoris_tests::node::Node;
 use quoris_tests::oracle::Redis;
-use quoris_tests::wire::{Wire, text};
+use quoris_tests::client::{RespConnection, text};
 
-fn connect(address: SocketAddr) -> Wire {
-    Wire::connect(address).expect("the server listens")
+fn connect(address: SocketAddr) -> RespConnection {
+    RespConnection::connect(address).expect("the server listens")
 }
 
 /// Sends a command line, in which `''` is the empty argument, and returns the reply as text.
-fn say(wire: &mut Wire, line: &str) -> String {
-    let words: Vec<&str> =
+fn call(conn: &mut RespConnection, line: &str) -> String {
+    let args: Vec<&str> =
         line.split(' ').map(|word| if word == "''" { "" } else { word }).collect();
-    match wire.call(&words).expect("the server answers") {
+    match conn.call(&args).expect("the server answers") {
         Reply::Integer(number) => number.to_string(),
         Reply::Array(elements) => elements.iter().map(text).collect::<Vec<_>>().join(", "),
         other => text(&other),
@@ -45,54 +45,54 @@ const VALUES: &[&str] = &[
 ];
 
 #[test]
-fn values_move_with_their_lifetimes() {
+fn migrate_preserves_values_and_ttls() {
     let (source, target) = (Node::start(&[]), Node::start(&["--requirepass", "secret"]));
-    let (mut here, mut there) = (connect(source.address()), connect(target.address()));
+    let (mut source_conn, mut target_conn) = (connect(source.address()), connect(target.address()));
     let port = target.address().port();
-    say(&mut there, "AUTH secret");
-    say(&mut there, "SELECT 3");
+    call(&mut target_conn, "AUTH secret");
+    call(&mut target_conn, "SELECT 3");
     let mut names = Vec::new();
     for line in VALUES {
-        say(&mut here, line);
+        call(&mut source_conn, line);
         let name = line.split(' ').nth(1).expect("it names a key");
-        let dumped = here.call(&["DUMP", name]).expect("a reply");
+        let dumped = source_conn.call(&["DUMP", name]).expect("a reply");
         names.push((name, dumped));
     }
-    say(&mut here, "PEXPIREAT list 4000000000000");
+    call(&mut source_conn, "PEXPIREAT list 4000000000000");
     let keys: Vec<&str> = names.iter().map(|(name, _)| *name).collect();
     let line =
         format!("MIGRATE 127.0.0.1 {port} '' 3 5000 AUTH secret KEYS none {}", keys.join(" "));
-    assert_eq!(say(&mut here, &line), "OK");
+    assert_eq!(call(&mut source_conn, &line), "OK");
     for (name, dumped) in &names {
-        assert_eq!(say(&mut here, &format!("EXISTS {name}")), "0", "{name}");
-        assert_eq!(there.call(&["DUMP", name]).expect("a reply"), *dumped, "{name}");
+        assert_eq!(call(&mut source_conn, &format!("EXISTS {name}")), "0", "{name}");
+        assert_eq!(target_conn.call(&["DUMP", name]).expect("a reply"), *dumped, "{name}");
     }
-    let left: i64 = say(&mut there, "PEXPIRETIME list").parse().expect("a number");
+    let left: i64 = call(&mut target_conn, "PEXPIRETIME list").parse().expect("a number");
     // MIGRATE transfers a relative TTL, so the expiration time shifts slightly.
     assert!((3_999_999_000_000..4_000_000_100_000).contains(&left), "{left}");
-    assert_eq!(say(&mut there, "PTTL string"), "-1");
+    assert_eq!(call(&mut target_conn, "PTTL string"), "-1");
 }
 
 #[test]
-fn a_copy_stays_and_what_is_in_the_way_is_replaced_on_demand() {
+fn migrate_honors_copy_and_replace() {
     let (source, target) = (Node::start(&[]), Node::start(&[]));
-    let (mut here, mut there) = (connect(source.address()), connect(target.address()));
+    let (mut source_conn, mut target_conn) = (connect(source.address()), connect(target.address()));
     let port = target.address().port();
-    say(&mut here, "MSET a 1 b 2");
-    say(&mut there, "SET a old");
+    call(&mut source_conn, "MSET a 1 b 2");
+    call(&mut target_conn, "SET a old");
     let busy = "ERR Target instance replied with error: BUSYKEY Target key name already exists.";
     // Keys without a conflict have moved; the others stay.
-    assert_eq!(say(&mut here, &format!("MIGRATE 127.0.0.1 {port} '' 0 5000 KEYS a b")), busy);
-    assert_eq!(say(&mut here, "EXISTS a"), "1");
-    assert_eq!(say(&mut here, "EXISTS b"), "0");
-    assert_eq!(say(&mut there, "GET b"), "2");
-    assert_eq!(say(&mut here, &format!("MIGRATE 127.0.0.1 {port} a 0 5000 COPY REPLACE")), "OK");
-    assert_eq!(say(&mut here, "GET a"), "1");
-    assert_eq!(say(&mut there, "GET a"), "1");
+    assert_eq!(call(&mut source_conn, &format!("MIGRATE 127.0.0.1 {port} '' 0 5000 KEYS a b")), busy);
+    assert_eq!(call(&mut source_conn, "EXISTS a"), "1");
+    assert_eq!(call(&mut source_conn, "EXISTS b"), "0");
+    assert_eq!(call(&mut target_conn, "GET b"), "2");
+    assert_eq!(call(&mut source_conn, &format!("MIGRATE 127.0.0.1 {port} a 0 5000 COPY REPLACE")), "OK");
+    assert_eq!(call(&mut source_conn, "GET a"), "1");
+    assert_eq!(call(&mut target_conn, "GET a"), "1");
 }
 
 #[test]
-fn refusals_are_those_of_redis() {
+fn migrate_errors_match_redis() {
     let (ours, target) = (Node::start(&[]), Node::start(&[]));
     let redis = Redis::start(&[]);
     let (port, closed) = (target.address().port(), closed_port());
@@ -112,65 +112,65 @@ fn refusals_are_those_of_redis() {
         format!("MIGRATE 127.0.0.1 {closed} a 0 1000"),
         "GET a".to_owned(),
     ];
-    say(&mut connect(target.address()), "SET taken 1");
+    call(&mut connect(target.address()), "SET taken 1");
     let answers = |address: SocketAddr| {
-        let mut wire = connect(address);
-        say(&mut wire, "MSET a 1 taken 2");
-        lines.iter().map(|line| format!("{line}: {}", say(&mut wire, line))).collect::<Vec<_>>()
+        let mut conn = connect(address);
+        call(&mut conn, "MSET a 1 taken 2");
+        lines.iter().map(|line| format!("{line}: {}", call(&mut conn, line))).collect::<Vec<_>>()
     };
     assert_eq!(answers(ours.address()), answers(redis.address()));
 }
 
 #[test]
-fn redis_gives_us_its_keys() {
+fn redis_can_migrate_keys_to_node() {
     let (node, redis) = (Node::start(&[]), Redis::start(&[]));
-    let (mut here, mut there) = (connect(redis.address()), connect(node.address()));
-    VALUES.iter().for_each(|line| drop(say(&mut here, line)));
+    let (mut source_conn, mut target_conn) = (connect(redis.address()), connect(node.address()));
+    VALUES.iter().for_each(|line| drop(call(&mut source_conn, line)));
     let keys: Vec<&str> = VALUES.iter().filter_map(|line| line.split(' ').nth(1)).collect();
     let port = node.address().port();
     let line = format!("MIGRATE 127.0.0.1 {port} '' 0 5000 KEYS {}", keys.join(" "));
-    assert_eq!(say(&mut here, &line), "OK");
-    assert_eq!(say(&mut here, "DBSIZE"), "0");
-    assert_eq!(say(&mut there, "DBSIZE"), VALUES.len().to_string());
-    assert_eq!(say(&mut there, "ZSCORE sorted b"), "2.5");
+    assert_eq!(call(&mut source_conn, &line), "OK");
+    assert_eq!(call(&mut source_conn, "DBSIZE"), "0");
+    assert_eq!(call(&mut target_conn, "DBSIZE"), VALUES.len().to_string());
+    assert_eq!(call(&mut target_conn, "ZSCORE sorted b"), "2.5");
 }
 
 #[test]
-fn a_write_meanwhile_is_neither_lost_nor_done_twice() {
+fn concurrent_writes_are_neither_lost_nor_duplicated() {
     const WRITES: u64 = 2000;
     let (source, target) = (Node::start(&[]), Node::start(&[]));
     let address = source.address();
     let writer = std::thread::spawn(move || {
-        let mut wire = connect(address);
+        let mut conn = connect(address);
         for _ in 0..WRITES {
-            assert!(matches!(wire.call(&["INCR", "counter"]), Ok(Reply::Integer(_))));
+            assert!(matches!(conn.call(&["INCR", "counter"]), Ok(Reply::Integer(_))));
         }
     });
-    let (mut here, mut there) = (connect(address), connect(target.address()));
+    let (mut source_conn, mut target_conn) = (connect(address), connect(target.address()));
     let port = target.address().port();
     for db in 0..16 {
-        let said = say(&mut here, &format!("MIGRATE 127.0.0.1 {port} counter {db} 5000"));
-        assert!(said == "OK" || said == "NOKEY", "{said}");
+        let output = call(&mut source_conn, &format!("MIGRATE 127.0.0.1 {port} counter {db} 5000"));
+        assert!(output == "OK" || output == "NOKEY", "{output}");
     }
     writer.join().expect("the writer was served");
-    let mut found: u64 = say(&mut here, "GET counter").parse().unwrap_or(0);
+    let mut found: u64 = call(&mut source_conn, "GET counter").parse().unwrap_or(0);
     for db in 0..16 {
-        say(&mut there, &format!("SELECT {db}"));
-        found += say(&mut there, "GET counter").parse::<u64>().unwrap_or(0);
+        call(&mut target_conn, &format!("SELECT {db}"));
+        found += call(&mut target_conn, "GET counter").parse::<u64>().unwrap_or(0);
     }
     assert_eq!(found, WRITES);
 }
 
 #[test]
-fn it_is_no_part_of_transactions_and_scripts() {
+fn migrate_is_rejected_in_transactions_and_scripts() {
     let node = Node::start(&[]);
-    let mut wire = connect(node.address());
-    say(&mut wire, "SET a 1");
-    say(&mut wire, "MULTI");
-    assert_eq!(say(&mut wire, "MIGRATE 127.0.0.1 1 a 0 1000"), "QUEUED");
-    assert_eq!(say(&mut wire, "EXEC"), "ERR This command cannot be part of a transaction");
+    let mut conn = connect(node.address());
+    call(&mut conn, "SET a 1");
+    call(&mut conn, "MULTI");
+    assert_eq!(call(&mut conn, "MIGRATE 127.0.0.1 1 a 0 1000"), "QUEUED");
+    assert_eq!(call(&mut conn, "EXEC"), "ERR This command cannot be part of a transaction");
     let script = "return redis.pcall('migrate','127.0.0.1','1',KEYS[1],0,9).err";
-    let said = text(&wire.call(&["EVAL", script, "1", "a"]).expect("a reply"));
-    assert!(said.starts_with("ERR This Redis command is not allowed from script"), "{said}");
-    assert_eq!(say(&mut wire, "GET a"), "1");
+    let output = text(&conn.call(&["EVAL", script, "1", "a"]).expect("a reply"));
+    assert!(output.starts_with("ERR This Redis command is not allowed from script"), "{output}");
+    assert_eq!(call(&mut conn, "GET a"), "1");
 }

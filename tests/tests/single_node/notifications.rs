@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use quoris_resp::Reply;
 use quoris_tests::node::Node;
 use quoris_tests::oracle::Redis;
-use quoris_tests::wire::{Wire, ask, text};
+use quoris_tests::client::{RespConnection, query, text};
 
 /// Command sequences, each of which runs on an empty server.
 const SEQUENCES: &[&str] = &[
@@ -53,8 +53,8 @@ const END: &str = "__key_end__";
 
 /// Runs `sequence` and returns the notifications that the server published.
 fn events(address: SocketAddr, sequence: &str) -> Vec<String> {
-    let mut client = Wire::connect(address).expect("the server listens");
-    let mut listener = Wire::connect(address).expect("the server listens");
+    let mut client = RespConnection::connect(address).expect("the server listens");
+    let mut listener = RespConnection::connect(address).expect("the server listens");
     listener.call(&["PSUBSCRIBE", "__key*"]).expect("a confirmation");
     for line in sequence.split("; ") {
         let words: Vec<&str> = line.split(' ').collect();
@@ -76,7 +76,7 @@ fn events(address: SocketAddr, sequence: &str) -> Vec<String> {
 /// Describes the sequences for which the two servers publish different events.
 fn differences(servers: [SocketAddr; 2], classes: &str, sequences: &[&str]) -> String {
     for address in servers {
-        let set = ask(address, &format!("CONFIG SET notify-keyspace-events {classes}"));
+        let set = query(address, &format!("CONFIG SET notify-keyspace-events {classes}"));
         assert_eq!(set.ok(), Some(Reply::Simple("OK".to_owned())));
     }
     let differ = |sequence: &&str| {
@@ -87,7 +87,7 @@ fn differences(servers: [SocketAddr; 2], classes: &str, sequences: &[&str]) -> S
 }
 
 #[test]
-fn events_are_those_of_redis() {
+fn events_match_redis() {
     let redis = Redis::start(&[]);
     let node = Node::start(&["--appendfsync", "no", "--databases", "4"]);
     let servers = [redis.address(), node.address()];
@@ -101,13 +101,13 @@ fn events_are_those_of_redis() {
 }
 
 #[test]
-fn keys_whose_time_is_over_are_told_of_by_themselves() {
-    for (address, _server) in [of_redis(), of_node()] {
-        ask(address, "CONFIG SET notify-keyspace-events Ex").expect("a reply");
-        let mut listener = Wire::connect(address).expect("the server listens");
+fn active_expiry_publishes_expired_events() {
+    for (address, _server) in [start_redis(), start_node()] {
+        query(address, "CONFIG SET notify-keyspace-events Ex").expect("a reply");
+        let mut listener = RespConnection::connect(address).expect("the server listens");
         listener.call(&["PSUBSCRIBE", "*"]).expect("a confirmation");
         for line in ["SET a 1 PX 5", "HSET h f v", "PEXPIRE h 10"] {
-            ask(address, line).expect("a reply");
+            query(address, line).expect("a reply");
         }
         let mut keys = [0, 1].map(|_| {
             let message = listener.reply().expect("a message");
@@ -120,12 +120,12 @@ fn keys_whose_time_is_over_are_told_of_by_themselves() {
     }
 }
 
-fn of_redis() -> (SocketAddr, Box<dyn std::any::Any>) {
+fn start_redis() -> (SocketAddr, Box<dyn std::any::Any>) {
     let redis = Redis::start(&[]);
     (redis.address(), Box::new(redis))
 }
 
-fn of_node() -> (SocketAddr, Box<dyn std::any::Any>) {
+fn start_node() -> (SocketAddr, Box<dyn std::any::Any>) {
     let node = Node::start(&["--appendfsync", "no"]);
     (node.address(), Box::new(node))
 }

@@ -5,40 +5,40 @@ use std::net::SocketAddr;
 use quoris_resp::Reply;
 use quoris_tests::node::Node;
 use quoris_tests::oracle::Redis;
-use quoris_tests::wire::{Wire, ask, text};
+use quoris_tests::client::{RespConnection, query, text};
 
-use super::rows::{self, Row, Then};
+use super::protocol_cases::{self, Case, ConnectionState};
 
 /// Sent after a case to check that the connection is still open. It needs no authentication.
-const GOODBYE: &[u8] = b"QUIT\r\n";
+const QUIT: &[u8] = b"QUIT\r\n";
 
 /// How the bytes of a request are sent.
 #[derive(Clone, Copy, Debug)]
-enum Arriving {
+enum Delivery {
     AtOnce,
     ByteByByte,
 }
 
-fn send(wire: &mut Wire, bytes: &[u8], arriving: Arriving) {
-    match arriving {
-        Arriving::AtOnce => wire.send(bytes).expect("the server reads"),
-        Arriving::ByteByByte => {
-            bytes.chunks(1).for_each(|byte| wire.send(byte).expect("the server reads"));
+fn send(conn: &mut RespConnection, bytes: &[u8], delivery: Delivery) {
+    match delivery {
+        Delivery::AtOnce => conn.send(bytes).expect("the server reads"),
+        Delivery::ByteByByte => {
+            bytes.chunks(1).for_each(|byte| conn.send(byte).expect("the server reads"));
         }
     }
 }
 
-fn check(server: &str, address: SocketAddr, rows: &[Row], arriving: Arriving) {
+fn check(server: &str, address: SocketAddr, rows: &[Case], delivery: Delivery) {
     for (request, reply, then) in rows {
-        let what = format!("{server}, {arriving:?}: {}", request.escape_ascii());
-        let mut wire = Wire::connect(address).expect("the server listens");
-        send(&mut wire, request, arriving);
+        let what = format!("{server}, {delivery:?}: {}", request.escape_ascii());
+        let mut conn = RespConnection::connect(address).expect("the server listens");
+        send(&mut conn, request, delivery);
         let mut expected = reply.to_vec();
-        if *then == Then::Stays {
-            wire.send(GOODBYE).expect(&what);
+        if *then == ConnectionState::Open {
+            conn.send(QUIT).expect(&what);
             expected.extend_from_slice(b"+OK\r\n");
         }
-        let received = wire.read_to_end().expect(&what);
+        let received = conn.read_to_end().expect(&what);
         assert_eq!(
             received.escape_ascii().to_string(),
             expected.escape_ascii().to_string(),
@@ -48,30 +48,30 @@ fn check(server: &str, address: SocketAddr, rows: &[Row], arriving: Arriving) {
 }
 
 /// Runs the cases on a fresh node and on a fresh Redis.
-fn check_both(rows: &[Row], arguments: &[&str]) {
+fn check_both(rows: &[Case], arguments: &[&str]) {
     if let Some(redis) = Redis::start_newest(arguments) {
-        check("redis", redis.address(), rows, Arriving::AtOnce);
+        check("redis", redis.address(), rows, Delivery::AtOnce);
     }
     let node = Node::start(arguments);
-    check("node", node.address(), rows, Arriving::AtOnce);
-    let staying: Vec<Row> = rows.iter().copied().filter(|row| row.2 == Then::Stays).collect();
-    ask(node.address(), "FLUSHALL").expect("the node answers");
-    check("node", node.address(), &staying, Arriving::ByteByByte);
+    check("node", node.address(), rows, Delivery::AtOnce);
+    let staying: Vec<Case> = rows.iter().copied().filter(|row| row.2 == ConnectionState::Open).collect();
+    query(node.address(), "FLUSHALL").expect("the node answers");
+    check("node", node.address(), &staying, Delivery::ByteByByte);
 }
 
 #[test]
-fn frames_inline_requests_and_refusals_are_redis_s() {
-    let rows = [rows::FRAMES, rows::INLINE, rows::REFUSED, rows::ARGUMENTS, rows::GREETINGS];
+fn framing_inline_requests_and_errors_match_redis() {
+    let rows = [protocol_cases::FRAMES, protocol_cases::INLINE, protocol_cases::REFUSED, protocol_cases::ARGUMENTS, protocol_cases::HANDSHAKES];
     check_both(&rows.concat(), &[]);
 }
 
 #[test]
-fn without_the_password_nothing_runs() {
-    check_both(rows::LOCKED, &["--requirepass", "pw"]);
+fn unauthenticated_requests_match_redis() {
+    check_both(protocol_cases::WITH_PASSWORD, &["--requirepass", "pw"]);
 }
 
 #[test]
-fn a_line_without_end_is_refused() {
+fn overlong_line_is_rejected() {
     let node = Node::start(&[]);
     let redis = Redis::start(&[]);
     // One byte over 64 KiB, so that the server reads all of it before closing.
@@ -86,33 +86,33 @@ fn a_line_without_end_is_refused() {
     ];
     for (request, expected) in requests {
         for address in [redis.address(), node.address()] {
-            let mut wire = Wire::connect(address).expect("connect");
-            wire.send(&request).expect("send");
-            let reply = wire.read_to_end().expect("read to EOF");
+            let mut conn = RespConnection::connect(address).expect("connect");
+            conn.send(&request).expect("send");
+            let reply = conn.read_to_end().expect("read to EOF");
             assert_eq!(String::from_utf8_lossy(&reply), expected);
         }
     }
 }
 
 #[test]
-fn a_limit_on_bulks_can_be_lower() {
+fn proto_max_bulk_len_is_enforced() {
     let node = Node::start(&["--proto-max-bulk-len", "1mb"]);
-    let mut wire = Wire::connect(node.address()).expect("connect");
+    let mut conn = RespConnection::connect(node.address()).expect("connect");
     let value = vec![b'v'; 1 << 20];
-    wire.send(b"*3\r\n$3\r\nSET\r\n$1\r\nx\r\n$1048576\r\n").expect("send");
-    wire.send(&value).expect("send");
-    wire.send(b"\r\n").expect("send");
-    assert_eq!(text(&wire.reply().expect("a reply")), "OK");
-    wire.send(b"*3\r\n$3\r\nSET\r\n$1\r\nx\r\n$1048577\r\n").expect("send");
-    let reply = wire.read_to_end().expect("read to EOF");
+    conn.send(b"*3\r\n$3\r\nSET\r\n$1\r\nx\r\n$1048576\r\n").expect("send");
+    conn.send(&value).expect("send");
+    conn.send(b"\r\n").expect("send");
+    assert_eq!(text(&conn.reply().expect("a reply")), "OK");
+    conn.send(b"*3\r\n$3\r\nSET\r\n$1\r\nx\r\n$1048577\r\n").expect("send");
+    let reply = conn.read_to_end().expect("read to EOF");
     assert_eq!(reply, b"-ERR Protocol error: invalid bulk length\r\n");
-    assert_eq!(ask(node.address(), "STRLEN x").expect("a reply"), Reply::Integer(1 << 20));
+    assert_eq!(query(node.address(), "STRLEN x").expect("a reply"), Reply::Integer(1 << 20));
 }
 
 #[test]
-fn a_long_pipeline_is_answered_in_order() {
+fn long_pipeline_is_answered_in_order() {
     let node = Node::start(&[]);
-    let mut wire = Wire::connect(node.address()).expect("connect");
+    let mut conn = RespConnection::connect(node.address()).expect("connect");
     let mut request = Vec::new();
     let mut expected = Vec::new();
     for number in 0..2000 {
@@ -125,43 +125,43 @@ fn a_long_pipeline_is_answered_in_order() {
     }
     request.extend(b"PING last\r\n");
     expected.extend(b"$4\r\nlast\r\n");
-    wire.send(&request).expect("send");
-    let received = wire.read_through(b"$4\r\nlast\r\n").expect("a reply");
+    conn.send(&request).expect("send");
+    let received = conn.read_through(b"$4\r\nlast\r\n").expect("a reply");
     assert!(received == expected, "{}", String::from_utf8_lossy(&received));
 }
 
 #[test]
-fn a_client_that_has_said_its_last_word_gets_its_replies() {
+fn half_closed_client_receives_replies() {
     let node = Node::start(&[]);
-    let mut wire = Wire::connect(node.address()).expect("connect");
-    wire.send(b"SET a 1\r\nGET a\r\nSET b 2\r\n").expect("send");
-    wire.finish().expect("it is connected");
-    assert_eq!(wire.read_to_end().expect("read to EOF"), b"+OK\r\n$1\r\n1\r\n+OK\r\n");
-    assert_eq!(text(&ask(node.address(), "GET b").expect("a reply")), "2");
+    let mut conn = RespConnection::connect(node.address()).expect("connect");
+    conn.send(b"SET a 1\r\nGET a\r\nSET b 2\r\n").expect("send");
+    conn.shutdown_write().expect("it is connected");
+    assert_eq!(conn.read_to_end().expect("read to EOF"), b"+OK\r\n$1\r\n1\r\n+OK\r\n");
+    assert_eq!(text(&query(node.address(), "GET b").expect("a reply")), "2");
 }
 
 #[test]
-fn the_newer_protocol_is_spoken_when_asked_for() {
+fn hello_switches_between_resp2_and_resp3() {
     let node = Node::start(&[]);
-    let mut wire = Wire::connect(node.address()).expect("connect");
-    wire.send(b"HSET h f v\r\nZADD z 1.5 a\r\n").expect("send");
-    assert_eq!(wire.read_through(b":1\r\n:1\r\n").expect("a reply"), b":1\r\n:1\r\n");
+    let mut conn = RespConnection::connect(node.address()).expect("connect");
+    conn.send(b"HSET h f v\r\nZADD z 1.5 a\r\n").expect("send");
+    assert_eq!(conn.read_through(b":1\r\n:1\r\n").expect("a reply"), b":1\r\n:1\r\n");
     let commands = b"HGETALL h\r\nGET none\r\nSMEMBERS none\r\nZSCORE z a\r\nPING last\r\n";
     let last = b"$4\r\nlast\r\n";
     for (version, expected) in [
         ("3", b"%1\r\n$1\r\nf\r\n$1\r\nv\r\n_\r\n~0\r\n,1.5\r\n".as_slice()),
         ("2", b"*2\r\n$1\r\nf\r\n$1\r\nv\r\n$-1\r\n*0\r\n$3\r\n1.5\r\n".as_slice()),
     ] {
-        greets(&mut wire, version);
-        wire.send(commands).expect("send");
-        let received = wire.read_through(last).expect("a reply");
+        assert_hello(&mut conn, version);
+        conn.send(commands).expect("send");
+        let received = conn.read_through(last).expect("a reply");
         assert_eq!(received, [expected, last].concat(), "HELLO {version}");
     }
 }
 
 /// Sends `HELLO` and checks the fields that client libraries rely on.
-fn greets(wire: &mut Wire, version: &str) {
-    let facts = match wire.call(&["HELLO", version]).expect("a reply") {
+fn assert_hello(conn: &mut RespConnection, version: &str) {
+    let facts = match conn.call(&["HELLO", version]).expect("a reply") {
         Reply::Map(pairs) if version == "3" => pairs,
         Reply::Array(words) if version == "2" => {
             words.chunks(2).map(|pair| (pair[0].clone(), pair[1].clone())).collect()

@@ -2,15 +2,15 @@
 
 use std::fs;
 
-use quoris_tests::following::{contents, write};
+use quoris_tests::replica_check::{dump_keyspace, write};
 use quoris_tests::node::Node;
 use quoris_tests::oracle::Redis;
-use quoris_tests::tool::run;
+use quoris_tests::subprocess::run;
 use quoris_tests::wait;
-use quoris_tests::wire::{Wire, ask, text};
+use quoris_tests::client::{RespConnection, query, text};
 
 /// The data written before a replica attaches, with its database.
-const BEFORE: [(&str, &[&str]); 9] = [
+const INITIAL_DATA: [(&str, &[&str]); 9] = [
     ("0", &["SET", "text", "a\r\nb"]),
     ("0", &["SET", "brief", "1", "EX", "100000"]),
     ("0", &["RPUSH", "list", "a", "b", "c"]),
@@ -22,62 +22,62 @@ const BEFORE: [(&str, &[&str]); 9] = [
     ("3", &["SADD", "set", "x", "y", "1"]),
 ];
 
-fn follows(node: &Node, redis: &Redis) {
+fn assert_replicates(node: &Node, redis: &Redis) {
     write(node.address(), 50);
     wait::until("the replica is online", || {
-        let said = text(&ask(node.address(), "INFO replication").ok()?);
-        said.contains("state=online").then_some(())
+        let output = text(&query(node.address(), "INFO replication").ok()?);
+        output.contains("state=online").then_some(())
     });
     write(node.address(), 50);
-    let ours = contents(node.address());
-    let theirs = wait::found(|| (contents(redis.address()) == ours).then_some(()));
-    assert!(theirs.is_some(), "{:#?}\n{:#?}", ours, contents(redis.address()));
-    let listed = text(&ask(node.address(), "CLIENT LIST TYPE replica").expect("a reply"));
+    let ours = dump_keyspace(node.address());
+    let theirs = wait::try_until(|| (dump_keyspace(redis.address()) == ours).then_some(()));
+    assert!(theirs.is_some(), "{:#?}\n{:#?}", ours, dump_keyspace(redis.address()));
+    let listed = text(&query(node.address(), "CLIENT LIST TYPE replica").expect("a reply"));
     assert!(listed.contains("flags=S"), "{listed}");
 }
 
 fn node_with_data() -> Node {
     let node = Node::start(&[]);
-    let mut wire = Wire::connect(node.address()).expect("connect");
-    for (db, words) in BEFORE {
-        wire.call(&["SELECT", db]).expect("a reply");
-        let reply = wire.call(words).expect("a reply");
-        assert!(reply.as_error().is_none(), "{words:?}: {reply:?}");
+    let mut conn = RespConnection::connect(node.address()).expect("connect");
+    for (db, args) in INITIAL_DATA {
+        conn.call(&["SELECT", db]).expect("a reply");
+        let reply = conn.call(args).expect("a reply");
+        assert!(reply.as_error().is_none(), "{args:?}: {reply:?}");
     }
     node
 }
 
 #[test]
-fn a_stock_redis_follows() {
+fn redis_7_replicates_from_node() {
     let node = node_with_data();
     let port = node.address().port().to_string();
     let arguments = ["--replicaof", "127.0.0.1", &port];
-    follows(&node, &Redis::start(&arguments));
+    assert_replicates(&node, &Redis::start(&arguments));
 }
 
 #[test]
-fn the_newest_redis_follows() {
+fn newest_redis_replicates_and_resyncs_partially() {
     let node = node_with_data();
     let port = node.address().port().to_string();
     let Some(redis) = Redis::start_newest(&["--replicaof", "127.0.0.1", &port]) else { return };
-    follows(&node, &redis);
+    assert_replicates(&node, &redis);
     // After a disconnect, the replica does a partial resync.
     let syncs = |name: &str| {
-        let said = text(&ask(redis.address(), "INFO replication").expect("a reply"));
-        said.lines().find_map(|line| Some(line.strip_prefix(name)?.trim().to_owned()))
+        let output = text(&query(redis.address(), "INFO replication").expect("a reply"));
+        output.lines().find_map(|line| Some(line.strip_prefix(name)?.trim().to_owned()))
     };
     let id = syncs("master_replid:");
-    ask(node.address(), "CLIENT KILL TYPE replica").expect("a reply");
+    query(node.address(), "CLIENT KILL TYPE replica").expect("a reply");
     write(node.address(), 5);
-    let ours = contents(node.address());
-    let equal = wait::found(|| (contents(redis.address()) == ours).then_some(()));
+    let ours = dump_keyspace(node.address());
+    let equal = wait::try_until(|| (dump_keyspace(redis.address()) == ours).then_some(()));
     assert!(equal.is_some(), "it catches up");
     assert_eq!(syncs("master_replid:"), id);
     assert!(node.log().contains("accepted a partial resync"), "{}", node.log());
 }
 
 #[test]
-fn redis_cli_fetches_a_file_that_redis_loads() {
+fn redis_cli_rdb_download_loads_in_redis() {
     let node = node_with_data();
     let port = node.address().port().to_string();
     let dir = tempfile::TempDir::new().expect("a temp directory");
@@ -87,23 +87,23 @@ fn redis_cli_fetches_a_file_that_redis_loads() {
     assert!(fs::metadata(&file).expect("it was written").len() > 100);
     let dir = dir.path().to_str().expect("a UTF-8 path");
     let redis = Redis::start(&["--dir", dir]);
-    assert_eq!(contents(redis.address()), contents(node.address()));
+    assert_eq!(dump_keyspace(redis.address()), dump_keyspace(node.address()));
 }
 
 #[test]
-fn who_reads_nothing_is_dropped() {
+fn replica_that_does_not_read_is_disconnected() {
     let node = Node::start(&["--client-output-buffer-limit", "replica 1mb 0 0"]);
-    let mut deaf = Wire::connect(node.address()).expect("connect");
+    let mut deaf = RespConnection::connect(node.address()).expect("connect");
     deaf.send(b"PSYNC ? -1\r\n").expect("connect");
     let replicas = || {
-        let said = text(&ask(node.address(), "INFO replication").ok()?);
-        Some(said.contains("connected_slaves:1"))
+        let output = text(&query(node.address(), "INFO replication").ok()?);
+        Some(output.contains("connected_slaves:1"))
     };
     wait::until("it is a replica", || replicas().filter(|is_there| *is_there));
-    let mut wire = Wire::connect(node.address()).expect("connect");
+    let mut conn = RespConnection::connect(node.address()).expect("connect");
     let value = "x".repeat(1 << 16);
     wait::until("it is dropped", || {
-        wire.call(&["SET", "key", &value]).expect("a reply");
+        conn.call(&["SET", "key", &value]).expect("a reply");
         replicas().filter(|is_there| !is_there)
     });
 }

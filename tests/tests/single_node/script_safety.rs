@@ -2,16 +2,16 @@
 
 use quoris_resp::Reply;
 use quoris_tests::node::Node;
-use quoris_tests::wire::{Wire, say, text};
+use quoris_tests::client::{RespConnection, query_text, text};
 
 /// Starts a node whose address space is limited, so that an unbounded allocation aborts it.
 fn limited_node() -> Node {
-    Node::start_by(&["prlimit", "--as=4000000000"], &["--enable-debug-command", "yes"])
+    Node::start_with_launcher(&["prlimit", "--as=4000000000"], &["--enable-debug-command", "yes"])
 }
 
-fn call(node: &Node, words: &[&str]) -> Reply {
-    let reply = Wire::connect(node.address()).and_then(|mut wire| wire.call(words));
-    reply.unwrap_or_else(|error| panic!("{:.300}: {error}", words.join(" ")))
+fn call(node: &Node, args: &[&str]) -> Reply {
+    let reply = RespConnection::connect(node.address()).and_then(|mut conn| conn.call(args));
+    reply.unwrap_or_else(|error| panic!("{:.300}: {error}", args.join(" ")))
 }
 
 fn eval(node: &Node, script: &str) -> Reply {
@@ -40,7 +40,7 @@ fn unpack_rejects_a_range_that_overflows() {
     }
     node.kill();
     node.restart();
-    assert_eq!(say(node.address(), "GET runs"), "6");
+    assert_eq!(query_text(node.address(), "GET runs"), "6");
 }
 
 #[test]
@@ -87,13 +87,13 @@ fn nested_coroutines_overflow_the_c_stack_with_no_memory_left() {
         return 1";
     let node = limited_node();
     eval(&node, script);
-    assert_eq!(say(node.address(), "PING"), "PONG");
+    assert_eq!(query_text(node.address(), "PING"), "PONG");
 }
 
 #[test]
 fn every_reply_type_converts_to_a_lua_value() {
     let node = limited_node();
-    assert_eq!(say(node.address(), "DEBUG SET-DISABLE-DENY-SCRIPTS 1"), "OK");
+    assert_eq!(query_text(node.address(), "DEBUG SET-DISABLE-DENY-SCRIPTS 1"), "OK");
     let sample = |protocol: u8, kind: &str| {
         eval(
             &node,
@@ -111,7 +111,7 @@ fn every_reply_type_converts_to_a_lua_value() {
     for command in ["'SUBSCRIBE', 'a', 'b'", "'MONITOR'", "'MULTI'"] {
         eval(&node, &format!("redis.setresp(3) return redis.pcall({command})"));
     }
-    assert_eq!(say(node.address(), "PING"), "PONG");
+    assert_eq!(query_text(node.address(), "PING"), "PONG");
 }
 
 /// Calls every function that scripts can reach with random boundary arguments. `SEEDS` sets the
@@ -133,7 +133,7 @@ fn library_functions_survive_boundary_arguments() {
         '', 'a', '2147483647', '\0', '%', '%0', '[', '(', '%b', '%99.99f', 'c0', 'i0', '!64i32', '\221',
         '[[', {}, {1, 2, 3}, {[2^31] = 1}, {{}}, true, cjson.null, type, function() end";
     let node = limited_node();
-    assert_eq!(say(node.address(), "CONFIG SET script-steps-max 1000000"), "OK");
+    assert_eq!(query_text(node.address(), "CONFIG SET script-steps-max 1000000"), "OK");
     let names = eval(&node, NAMES);
     let names: Vec<String> = names.as_slice().expect("a list").iter().map(text).collect();
     assert!(names.len() > 100, "{names:?}");

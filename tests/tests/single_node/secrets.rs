@@ -6,8 +6,8 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use quoris_tests::node::Node;
-use quoris_tests::tool::{cli, run, run_command};
-use quoris_tests::wire::{Wire, say, text};
+use quoris_tests::subprocess::{cli, run, run_command};
+use quoris_tests::client::{RespConnection, query_text, text};
 use quoris_tests::{binaries, wait};
 
 /// `path` and everything below it that group or others can access.
@@ -33,7 +33,7 @@ fn new_and_existing_files_are_private() {
     node.set_arguments(&[&flags[..], &["--archive-timeout", "1"]].concat());
     node.restart();
     for command in ["SET key value", "SAVE", "ACL SAVE"] {
-        assert_eq!(say(node.address(), command), "OK", "{command}");
+        assert_eq!(query_text(node.address(), command), "OK", "{command}");
     }
     wait::until("the log is archived", || fs::read_dir(&archive).unwrap().next()?.ok());
     let data = node.data();
@@ -67,14 +67,14 @@ fn passwords_are_read_from_files_and_stay_there() {
     fs::write(&conf, format!("requirepass-file {file}\nmasterauth-file {file}\n")).unwrap();
     // The configuration file has to be the first argument.
     let launcher = format!("exec \"$0\" {} \"$@\"", conf.display());
-    let node = Node::start_by(&["sh", "-c", &launcher], &[]);
+    let node = Node::start_with_launcher(&["sh", "-c", &launcher], &[]);
     let address = node.address().to_string();
 
-    let mut wire = Wire::connect(node.address()).unwrap();
-    assert_eq!(text(&wire.call(&["AUTH", "two words"]).unwrap()), "OK");
-    let masterauth = wire.call(&["CONFIG", "GET", "masterauth"]).unwrap();
+    let mut conn = RespConnection::connect(node.address()).unwrap();
+    assert_eq!(text(&conn.call(&["AUTH", "two words"]).unwrap()), "OK");
+    let masterauth = conn.call(&["CONFIG", "GET", "masterauth"]).unwrap();
     assert_eq!(text(&masterauth.as_slice().unwrap()[1]), "two words");
-    assert_eq!(text(&wire.call(&["CONFIG", "REWRITE"]).unwrap()), "OK");
+    assert_eq!(text(&conn.call(&["CONFIG", "REWRITE"]).unwrap()), "OK");
     assert!(!fs::read_to_string(&conf).unwrap().contains("two words"));
     assert!(exposed(&conf).is_empty());
 
@@ -92,18 +92,18 @@ fn passwords_are_read_from_files_and_stay_there() {
 fn an_unusable_password_file_is_an_error() {
     let two_lines = tempfile::NamedTempFile::new().unwrap();
     fs::write(&two_lines, "one\ntwo\n").unwrap();
-    for (file, problem) in [
+    for (file, error) in [
         ("/no/such/file", "No such file"),
         ("/dev/null", "the file is empty"),
         ("/dev/zero", "longer than 16 KiB"),
         (two_lines.path().to_str().unwrap(), "more than one line"),
     ] {
-        let node = Node::prepare(&[], &["--requirepass-file", file]).run_to_end();
-        assert!(node.code == Some(1) && node.stderr.contains(problem), "{node:?}");
+        let node = Node::prepare(&[], &["--requirepass-file", file]).run_until_exit();
+        assert!(node.code == Some(1) && node.stderr.contains(error), "{node:?}");
         let tool = cli(&["ping", "--password-file", file, "127.0.0.1:1"]);
-        assert!(tool.code == Some(2) && tool.stderr.contains(problem), "{tool:?}");
+        assert!(tool.code == Some(2) && tool.stderr.contains(error), "{tool:?}");
     }
-    let both = Node::prepare(&[], &["--requirepass", "x", "--requirepass-file", "y"]).run_to_end();
+    let both = Node::prepare(&[], &["--requirepass", "x", "--requirepass-file", "y"]).run_until_exit();
     assert!(both.stderr.contains("requirepass is also set"), "{both:?}");
 }
 
@@ -113,7 +113,7 @@ fn passwords_on_the_command_line_are_masked() {
     let node = Node::start(&flags.split(' ').collect::<Vec<_>>());
     let shown = shown_by_ps(node.pid().unwrap());
     assert!(!shown.contains("hunter") && shown.contains("--maxclients\x0099"), "{shown}");
-    assert_eq!(say(node.address(), "AUTH hunter2"), "OK");
+    assert_eq!(query_text(node.address(), "AUTH hunter2"), "OK");
     assert!(!node.log().contains("hunter"));
 
     // The tool waits for this listener to answer.

@@ -4,24 +4,24 @@
 use quoris_resp::Reply;
 use quoris_tests::node::Node;
 use quoris_tests::wait;
-use quoris_tests::wire::{Wire, ask, text};
+use quoris_tests::client::{RespConnection, query, text};
 
 fn call(node: &Node, line: &str) -> String {
-    match ask(node.address(), line).expect("a reply") {
+    match query(node.address(), line).expect("a reply") {
         Reply::Integer(number) => number.to_string(),
         other => text(&other),
     }
 }
 
 /// Sends commands on one connection and returns the last reply.
-fn last(node: &Node, lines: &[&[&str]]) -> String {
-    let mut wire = Wire::connect(node.address()).expect("connect");
-    let replies = lines.iter().map(|line| text(&wire.call(line).expect("a reply")));
+fn last_reply(node: &Node, lines: &[&[&str]]) -> String {
+    let mut conn = RespConnection::connect(node.address()).expect("connect");
+    let replies = lines.iter().map(|line| text(&conn.call(line).expect("a reply")));
     replies.last().expect("there are lines")
 }
 
 #[test]
-fn thresholds_take_effect_for_what_is_made_later() {
+fn encoding_limits_apply_only_to_new_values() {
     let mut node = Node::start(&[]);
     assert_eq!(call(&node, "HSET old a 1 b 2"), "2");
     node.terminate().expect("it stops");
@@ -45,21 +45,21 @@ fn thresholds_take_effect_for_what_is_made_later() {
 }
 
 #[test]
-fn fewer_databases_never_hide_keys_or_stop_a_replay() {
+fn lowering_databases_hides_no_keys() {
     let mut node = Node::start(&["--databases", "20"]);
-    assert_eq!(last(&node, &[&["SELECT", "18"], &["SET", "key", "here"]]), "OK");
+    assert_eq!(last_reply(&node, &[&["SELECT", "18"], &["SET", "key", "here"]]), "OK");
     node.kill();
     node.set_arguments(&["--databases", "4"]);
     node.restart();
     wait::until("the rejected change is logged", || {
         node.log().contains("databases").then_some(())
     });
-    assert_eq!(last(&node, &[&["SELECT", "18"], &["GET", "key"]]), "here");
-    assert_eq!(last(&node, &[&["SELECT", "18"], &["FLUSHDB"]]), "OK");
+    assert_eq!(last_reply(&node, &[&["SELECT", "18"], &["GET", "key"]]), "here");
+    assert_eq!(last_reply(&node, &[&["SELECT", "18"], &["FLUSHDB"]]), "OK");
     node.kill();
     node.restart();
     assert_eq!(call(&node, "SET first 1"), "OK");
-    assert_eq!(last(&node, &[&["SELECT", "18"]]), "ERR DB index is out of range");
+    assert_eq!(last_reply(&node, &[&["SELECT", "18"]]), "ERR DB index is out of range");
     assert_eq!(call(&node, "SWAPDB 0 4"), "ERR DB index is out of range");
     node.kill();
     node.restart();
@@ -70,7 +70,7 @@ fn fewer_databases_never_hide_keys_or_stop_a_replay() {
 fn an_encoding_limit_can_be_set_inside_a_transaction() {
     let mut node = Node::start(&[]);
     assert_eq!(call(&node, "ACL SETUSER limited on nopass ~* +@all -@admin +config"), "OK");
-    let mut wire = Wire::connect(node.address()).expect("connect");
+    let mut conn = RespConnection::connect(node.address()).expect("connect");
     for line in [
         "AUTH limited any",
         "MULTI",
@@ -80,9 +80,9 @@ fn an_encoding_limit_can_be_set_inside_a_transaction() {
         "CONFIG GET hash-max-listpack-entries",
         "HSET after a 1 b 2",
     ] {
-        wire.call(&line.split(' ').collect::<Vec<_>>()).expect("a reply");
+        conn.call(&line.split(' ').collect::<Vec<_>>()).expect("a reply");
     }
-    let replies = wire.call(&["EXEC"]).expect("a reply");
+    let replies = conn.call(&["EXEC"]).expect("a reply");
     let replies = replies.as_slice().expect("EXEC returns an array");
     assert_eq!(text(&replies[1]), "OK");
     assert!(text(&replies[2]).starts_with("ERR CONFIG SET failed"), "{replies:?}");
@@ -108,7 +108,7 @@ fn log_sizes_take_effect_without_a_restart() {
     wait::until("the first segment is purged", || {
         // The default sizes purge nothing before 256 MiB.
         if written < 100 {
-            assert_eq!(last(&node, &[&["SET", "key", &value]]), "OK");
+            assert_eq!(last_reply(&node, &[&["SET", "key", &value]]), "OK");
             written += 1;
         }
         (oldest_segment() != first).then_some(())

@@ -2,15 +2,15 @@
 
 use quoris_resp::encode_command;
 use quoris_tests::node::Node;
-use quoris_tests::tool::run;
-use quoris_tests::wire::{ask, text};
+use quoris_tests::subprocess::run;
+use quoris_tests::client::{query, text};
 
 fn port_of(node: &Node) -> String {
     node.address().port().to_string()
 }
 
 #[test]
-fn redis_cli_is_at_home() {
+fn redis_cli_runs_basic_commands() {
     let node = Node::start(&[]);
     let port = port_of(&node);
     let cli = |arguments: &[&str], input: &str| {
@@ -26,7 +26,7 @@ fn redis_cli_is_at_home() {
 }
 
 #[test]
-fn a_file_of_requests_is_taken_as_it_is() {
+fn redis_cli_pipe_mode_works() {
     let node = Node::start(&[]);
     let mut requests = Vec::new();
     for number in 0..500 {
@@ -34,27 +34,27 @@ fn a_file_of_requests_is_taken_as_it_is() {
         encode_command(&mut requests, ["SET", &key, &value].iter().map(|word| word.as_bytes()));
     }
     let requests = String::from_utf8(requests).expect("digits are text");
-    let said = run("redis-cli", &["-p", &port_of(&node), "--pipe"], &requests).success();
-    assert!(said.contains("errors: 0, replies: 500"), "{said}");
-    assert_eq!(text(&ask(node.address(), "GET key499").expect("a reply")), "499");
+    let output = run("redis-cli", &["-p", &port_of(&node), "--pipe"], &requests).success();
+    assert!(output.contains("errors: 0, replies: 500"), "{output}");
+    assert_eq!(text(&query(node.address(), "GET key499").expect("a reply")), "499");
 }
 
 #[test]
-fn a_fresh_node_is_a_whole_cluster() {
+fn standalone_node_passes_redis_cli_cluster_check() {
     let node = Node::start(&[]);
     let address = node.address().to_string();
-    let said = run("redis-cli", &["--cluster", "check", &address], "").success();
-    assert!(said.contains("[OK] All nodes agree about slots configuration."), "{said}");
-    assert!(said.contains("[OK] All 16384 slots covered."), "{said}");
-    let said = run("redis-cli", &["--cluster", "info", &address], "").success();
-    assert!(said.contains("0 keys in 1 masters."), "{said}");
+    let output = run("redis-cli", &["--cluster", "check", &address], "").success();
+    assert!(output.contains("[OK] All nodes agree about slots configuration."), "{output}");
+    assert!(output.contains("[OK] All 16384 slots covered."), "{output}");
+    let output = run("redis-cli", &["--cluster", "info", &address], "").success();
+    assert!(output.contains("0 keys in 1 masters."), "{output}");
     let answers = "CLUSTER KEYSLOT foo\nCLUSTER COUNTKEYSINSLOT 12182\n";
-    let said = run("redis-cli", &["-c", "-p", &port_of(&node)], answers).success();
-    assert_eq!(said, "12182\n0\n");
+    let output = run("redis-cli", &["-c", "-p", &port_of(&node)], answers).success();
+    assert_eq!(output, "12182\n0\n");
 }
 
 #[test]
-fn redis_benchmark_finds_every_command_it_knows() {
+fn redis_benchmark_runs_default_suite() {
     let node = Node::start(&["--appendfsync", "no"]);
     let tests = "ping,set,get,incr,lpush,rpush,lpop,rpop,sadd,hset,spop,zadd,zpopmin,lrange,mset";
     let arguments = [
@@ -72,12 +72,12 @@ fn redis_benchmark_finds_every_command_it_knows() {
         "-r",
         "100",
     ];
-    let ended = run("redis-benchmark", &arguments, "");
-    assert!(!ended.stderr.contains("rror"), "{ended:#?}");
-    let said = ended.success().replace('\r', "\n");
+    let result = run("redis-benchmark", &arguments, "");
+    assert!(!result.stderr.contains("rror"), "{result:#?}");
+    let output = result.success().replace('\r', "\n");
     for name in ["PING_INLINE", "SET", "GET", "LPUSH", "HSET", "ZADD", "LRANGE_600", "MSET"] {
-        let line = said.lines().find(|line| line.starts_with(name) && line.contains("per second"));
-        assert!(line.is_some(), "{name}: {said}");
+        let line = output.lines().find(|line| line.starts_with(name) && line.contains("per second"));
+        assert!(line.is_some(), "{name}: {output}");
     }
-    assert_eq!(text(&ask(node.address(), "TYPE mylist").expect("a reply")), "list");
+    assert_eq!(text(&query(node.address(), "TYPE mylist").expect("a reply")), "list");
 }

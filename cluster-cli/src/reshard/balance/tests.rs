@@ -3,7 +3,7 @@
 use proptest::prelude::*;
 
 use super::*;
-use crate::view::{SLOT_COUNT, slot_count, slot_ranges};
+use crate::view::{SLOT_COUNT, slot_count, format_slots};
 
 /// Builds an owner table from `(exclusive end, owner)` runs that cover all slots.
 fn owners(runs: &[(usize, usize)]) -> Owners {
@@ -32,17 +32,17 @@ fn after(owners: &Owners, moves: &[Move]) -> Owners {
 }
 
 fn texts(moves: &[Move]) -> Vec<String> {
-    moves.iter().map(|one| format!("{}>{} {}", one.from, one.to, slot_ranges(&one.slots))).collect()
+    moves.iter().map(|one| format!("{}>{} {}", one.from, one.to, format_slots(&one.slots))).collect()
 }
 
 #[test]
-fn a_new_shard_gets_its_share_in_few_pieces() {
+fn new_shard_gets_its_share_in_few_ranges() {
     let moves = rebalance(&thirds(), &[1.0; 4], &Costs::Even, 0.02);
     assert_eq!(texts(&moves), ["0>3 4096-5460", "1>3 5461-6826", "2>3 15019-16383"]);
 }
 
 #[test]
-fn a_cluster_that_is_even_stays_as_it_is() {
+fn balanced_cluster_needs_no_moves() {
     assert_eq!(rebalance(&thirds(), &[1.0; 3], &Costs::Even, 0.0), []);
     let slightly_off = owners(&[(5500, 0), (10923, 1), (SLOT_COUNT, 2)]);
     assert_eq!(rebalance(&slightly_off, &[1.0; 3], &Costs::Even, 0.02), []);
@@ -50,7 +50,7 @@ fn a_cluster_that_is_even_stays_as_it_is() {
 }
 
 #[test]
-fn a_shard_without_weight_keeps_nothing() {
+fn zero_weight_empties_a_shard() {
     let moves = rebalance(&thirds(), &[1.0, 0.0, 1.0], &Costs::Even, 0.02);
     let after = after(&thirds(), &moves);
     assert_eq!(loads(&after, 3, &Costs::Even), [8192, 0, 8192]);
@@ -58,7 +58,7 @@ fn a_shard_without_weight_keeps_nothing() {
 }
 
 #[test]
-fn an_empty_shard_leaves_evenly_by_keys_too() {
+fn empty_slots_are_spread_evenly_when_balancing_by_keys() {
     let nothing = Costs::measured(vec![0; SLOT_COUNT]);
     let moves = rebalance(&thirds(), &[1.0, 0.0, 1.0], &nothing, 0.02);
     let after = loads(&after(&thirds(), &moves), 3, &Costs::Even);
@@ -66,7 +66,7 @@ fn an_empty_shard_leaves_evenly_by_keys_too() {
 }
 
 #[test]
-fn the_fewest_slots_carry_the_load_over() {
+fn costliest_slots_move_first() {
     let mut costs = vec![10; SLOT_COUNT];
     costs[..4].fill(30_000);
     let halves = owners(&[(8192, 0), (SLOT_COUNT, 1)]);
@@ -93,7 +93,7 @@ fn slots_are_taken_in_proportion() {
 }
 
 #[test]
-fn named_slots_move_from_whoever_has_them() {
+fn explicit_slots_move_from_their_owners() {
     let moves = assign(&thirds(), &[(5460, 5461), (16383, 16383)], 2);
     assert_eq!(texts(&moves), ["0>2 5460", "1>2 5461"]);
 }
@@ -103,7 +103,7 @@ proptest! {
 
     /// For any initial layout, every shard ends up with its share, and only surplus slots move.
     #[test]
-    fn nothing_moves_in_vain(
+    fn rebalance_moves_the_minimum_number_of_slots(
         cuts in prop::collection::vec((0..SLOT_COUNT, 0..5_usize), 0..40),
         weights in prop::collection::vec(0..4_u8, 5),
     ) {
@@ -116,8 +116,8 @@ proptest! {
         let moves = rebalance(&before, &weights, &Costs::Even, 0.0);
         let had = loads(&before, 5, &Costs::Even);
         let has = loads(&after(&before, &moves), 5, &Costs::Even);
-        for (place, load) in has.iter().enumerate() {
-            let share = SLOT_COUNT as f64 * weights[place] / weights.iter().sum::<f64>();
+        for (index, load) in has.iter().enumerate() {
+            let share = SLOT_COUNT as f64 * weights[index] / weights.iter().sum::<f64>();
             prop_assert!((*load as f64 - share).abs() <= 1.0, "{has:?} for {weights:?}");
         }
         let moved: i64 = moves.iter().map(|one| slot_count(&one.slots) as i64).sum();

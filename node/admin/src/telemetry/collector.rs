@@ -13,11 +13,11 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 /// The standard OTLP/HTTP port.
-const PORT: u16 = 4318;
+const DEFAULT_PORT: u16 = 4318;
 
-const PATIENCE: Duration = Duration::from_secs(2);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 
-const ANSWER_BYTES_MAX: usize = 64 << 10;
+const RESPONSE_BYTES_MAX: usize = 64 << 10;
 
 pub(super) struct Collector {
     /// `host:port`.
@@ -28,17 +28,17 @@ pub(super) struct Collector {
 
 impl Collector {
     /// Parses an endpoint of the form `http://host[:port][/path]`.
-    pub(super) fn at(endpoint: &str) -> Self {
+    pub(super) fn new(endpoint: &str) -> Self {
         let rest = endpoint.strip_prefix("http://").unwrap_or(endpoint);
         let (host, path) = rest.split_at(rest.find('/').unwrap_or(rest.len()));
         let has_port = host.rsplit_once(':').is_some_and(|(_, port)| !port.ends_with(']'));
-        let address = if has_port { host.to_owned() } else { format!("{host}:{PORT}") };
+        let address = if has_port { host.to_owned() } else { format!("{host}:{DEFAULT_PORT}") };
         Collector { address, prefix: path.trim_end_matches('/').to_owned() }
     }
 
     /// Posts `json` to `path`. The error is a message for the log.
     pub(super) async fn post(&self, path: &str, json: String) -> Result<(), String> {
-        match timeout(PATIENCE, self.exchange(path, json)).await {
+        match timeout(REQUEST_TIMEOUT, self.exchange(path, json)).await {
             Ok(Ok(status)) if status.is_success() => Ok(()),
             Ok(Ok(status)) => Err(format!("{path} returned {status}")),
             Ok(Err(error)) => Err(error.to_string()),
@@ -55,10 +55,10 @@ impl Collector {
             .header(HOST, &self.address)
             .header(CONTENT_TYPE, "application/json")
             .body(Full::new(Bytes::from(json)))?;
-        let answer = sender.send_request(request).await?;
-        let status = answer.status();
+        let response = sender.send_request(request).await?;
+        let status = response.status();
         // Discard the body. The collector logs its own reasons for a rejection.
-        let _ = Limited::new(answer.into_body(), ANSWER_BYTES_MAX).collect().await;
+        let _ = Limited::new(response.into_body(), RESPONSE_BYTES_MAX).collect().await;
         Ok(status)
     }
 }
@@ -74,7 +74,7 @@ mod tests {
     use super::Collector;
 
     #[test]
-    fn an_endpoint_may_leave_out_the_port() {
+    fn endpoint_port_defaults_to_4318() {
         let table = [
             ("http://localhost", "http://localhost:4318"),
             ("http://10.0.0.1:80/otlp/", "http://10.0.0.1:80/otlp"),
@@ -82,7 +82,7 @@ mod tests {
             ("http://[::1]:99", "http://[::1]:99"),
         ];
         for (endpoint, expected) in table {
-            assert_eq!(Collector::at(endpoint).to_string(), expected);
+            assert_eq!(Collector::new(endpoint).to_string(), expected);
         }
     }
 }

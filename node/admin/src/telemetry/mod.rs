@@ -10,7 +10,7 @@
 //! does not accept in time is dropped, and the loss is logged.
 
 mod collector;
-mod feed;
+mod queue;
 mod otlp;
 
 use std::fs;
@@ -23,18 +23,18 @@ use tokio::sync::oneshot;
 use tokio::time::{MissedTickBehavior, interval};
 
 use self::collector::Collector;
-pub use self::feed::{Feed, Line, Waiting};
-use crate::board::{Board, Told};
+pub use self::queue::{ExportQueue, LogRecord, ExportBatch};
+use crate::node_registry::{NodeRegistry, NodeStatus};
 
 /// Interval between exports of logs and traces.
-const PERIOD: Duration = Duration::from_secs(1);
+const EXPORT_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Metrics are exported once in this many export intervals.
 const METRICS_EVERY: u32 = 15;
 
 /// Identifies the exporting process and supplies its clock and randomness.
 #[derive(Clone, Debug)]
-pub struct Origin {
+pub struct ExporterContext {
     /// The `service.version` attribute.
     pub version: &'static str,
     /// The `service.instance.id` attribute, as `host:port`.
@@ -42,16 +42,16 @@ pub struct Origin {
     /// Returns the Unix time in microseconds.
     pub unix_us: fn() -> u64,
     /// Returns random bytes for trace and span IDs.
-    pub secret: fn() -> [u8; 20],
+    pub random_bytes: fn() -> [u8; 20],
 }
 
 /// Handle to the exporter thread.
-pub struct Telling {
+pub struct ExporterHandle {
     thread: JoinHandle<()>,
     stop: oneshot::Sender<()>,
 }
 
-impl Telling {
+impl ExporterHandle {
     /// Exports the queued logs and traces, subject to the request timeout, and joins the thread.
     pub fn finish(self) {
         // Both calls fail only if the thread has already ended.
@@ -71,30 +71,30 @@ pub fn host_name() -> String {
 /// # Errors
 /// Fails if the runtime or the thread cannot be created.
 #[expect(clippy::disallowed_methods, reason = "a separate thread keeps this work off the node threads")]
-pub fn tell(endpoint: &str, origin: Origin, feed: Feed, board: Board) -> io::Result<Telling> {
+pub fn start_exporter(endpoint: &str, context: ExporterContext, queue: ExportQueue, registry: NodeRegistry) -> io::Result<ExporterHandle> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let (stop, stopped) = oneshot::channel();
-    let started_ns = (origin.unix_us)() * 1000;
-    let teller =
-        Teller { collector: Collector::at(endpoint), origin, feed, board, started_ns, fails: None };
+    let started_ns = (context.unix_us)() * 1000;
+    let exporter =
+        OtlpExporter { collector: Collector::new(endpoint), context, queue, registry, started_ns, last_error: None };
     let thread = std::thread::Builder::new().name("telemetry".to_owned());
-    let thread = thread.spawn(move || runtime.block_on(teller.run(stopped)))?;
-    Ok(Telling { thread, stop })
+    let thread = thread.spawn(move || runtime.block_on(exporter.run(stopped)))?;
+    Ok(ExporterHandle { thread, stop })
 }
 
-struct Teller {
+struct OtlpExporter {
     collector: Collector,
-    origin: Origin,
-    feed: Feed,
-    board: Board,
+    context: ExporterContext,
+    queue: ExportQueue,
+    registry: NodeRegistry,
     started_ns: u64,
     /// The error of the previous request, if it failed.
-    fails: Option<String>,
+    last_error: Option<String>,
 }
 
-impl Teller {
+impl OtlpExporter {
     async fn run(mut self, mut stopped: oneshot::Receiver<()>) {
-        let mut periods = interval(PERIOD);
+        let mut periods = interval(EXPORT_INTERVAL);
         periods.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut until_metrics = 0;
         loop {
@@ -102,44 +102,44 @@ impl Teller {
                 _ = &mut stopped => true,
                 _ = periods.tick() => false,
             };
-            self.tell_waiting().await;
+            self.export_queued().await;
             if is_last {
                 return;
             }
             // Nodes that are still starting have no metrics, so retry at the next tick.
             if until_metrics > 0 {
                 until_metrics -= 1;
-            } else if self.tell_metrics().await {
+            } else if self.export_metrics().await {
                 until_metrics = METRICS_EVERY - 1;
             }
         }
     }
 
-    async fn tell_waiting(&mut self) {
-        let Waiting { lines, traces, lost } = self.feed.take();
+    async fn export_queued(&mut self) {
+        let ExportBatch { lines, traces, dropped: lost } = self.queue.take();
         if lost > 0 {
             tracing::warn!(dropped = lost, "telemetry queue overflowed; dropped log records and traces");
         }
         if !lines.is_empty() {
-            self.post("/v1/logs", &otlp::logs(&self.origin, lines)).await;
+            self.post("/v1/logs", &otlp::logs(&self.context, lines)).await;
         }
         if !traces.is_empty() {
-            self.post("/v1/traces", &otlp::traces(&self.origin, traces)).await;
+            self.post("/v1/traces", &otlp::traces(&self.context, traces)).await;
         }
     }
 
     /// Returns `false` if no node provided metrics.
-    async fn tell_metrics(&mut self) -> bool {
-        let told = self.board.metrics(None).await;
-        let nodes = told.into_iter().filter_map(|(port, told)| match told {
-            Told::Answer(samples) => Some((port, samples.ok()?)),
-            Told::Absent | Told::Silent => None,
+    async fn export_metrics(&mut self) -> bool {
+        let statuses = self.registry.metrics(None).await;
+        let nodes = statuses.into_iter().filter_map(|(port, statuses)| match statuses {
+            NodeStatus::Responded(samples) => Some((port, samples.ok()?)),
+            NodeStatus::NotRunning | NodeStatus::Unresponsive => None,
         });
         let nodes: Vec<_> = nodes.collect();
         if nodes.is_empty() {
             return false;
         }
-        let metrics = otlp::metrics(&self.origin, self.started_ns, nodes);
+        let metrics = otlp::metrics(&self.context, self.started_ns, nodes);
         self.post("/v1/metrics", &metrics).await;
         true
     }
@@ -147,15 +147,15 @@ impl Teller {
     /// Sends one request. Logs only changes between success and failure, or of the error.
     async fn post(&mut self, path: &str, content: &Value) {
         match self.collector.post(path, content.to_string()).await {
-            Ok(()) if self.fails.take().is_some() => {
+            Ok(()) if self.last_error.take().is_some() => {
                 tracing::info!(collector = %self.collector, "telemetry export recovered");
             }
             Ok(()) => {}
-            Err(why) => {
-                if self.fails.as_ref() != Some(&why) {
-                    tracing::warn!(collector = %self.collector, error = %why, "failed to export telemetry");
+            Err(error) => {
+                if self.last_error.as_ref() != Some(&error) {
+                    tracing::warn!(collector = %self.collector, error = %error, "failed to export telemetry");
                 }
-                self.fails = Some(why);
+                self.last_error = Some(error);
             }
         }
     }

@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
 use quoris_gateway::metrics::{Kind, Metric, Sample, Value as Found};
-use quoris_gateway::observe::traces::{Step, Trace};
+use quoris_gateway::observe::traces::{TraceStep, Trace};
 use serde_json::{Value, json};
 
-use super::{Line, Origin};
+use super::{LogRecord, ExporterContext};
 
 /// Aggregation temporality: counters and histograms accumulate from process start.
 const CUMULATIVE: u8 = 2;
@@ -17,7 +17,7 @@ const SERVER: u8 = 2;
 const CLIENT: u8 = 3;
 
 /// Builds the body of `POST /v1/logs`.
-pub(super) fn logs(origin: &Origin, lines: Vec<Line>) -> Value {
+pub(super) fn logs(context: &ExporterContext, lines: Vec<LogRecord>) -> Value {
     let records = lines.into_iter().map(|line| {
         let target = std::iter::once(("target", line.target.to_owned()));
         json!({
@@ -29,7 +29,7 @@ pub(super) fn logs(origin: &Origin, lines: Vec<Line>) -> Value {
         })
     });
     let records: Vec<Value> = records.collect();
-    envelope(origin, "resourceLogs", "scopeLogs", "logRecords", &records)
+    envelope(context, "resourceLogs", "scopeLogs", "logRecords", &records)
 }
 
 fn severity(level: &str) -> u8 {
@@ -43,31 +43,31 @@ fn severity(level: &str) -> u8 {
 }
 
 /// Builds the body of `POST /v1/traces`.
-pub(super) fn traces(origin: &Origin, traces: Vec<Trace>) -> Value {
-    let spans = traces.into_iter().flat_map(|trace| spans(origin, trace));
-    envelope(origin, "resourceSpans", "scopeSpans", "spans", &spans.collect::<Vec<_>>())
+pub(super) fn traces(context: &ExporterContext, traces: Vec<Trace>) -> Value {
+    let spans = traces.into_iter().flat_map(|trace| spans(context, trace));
+    envelope(context, "resourceSpans", "scopeSpans", "spans", &spans.collect::<Vec<_>>())
 }
 
 /// Returns the span of a command, followed by a child span for each stage.
-fn spans(origin: &Origin, trace: Trace) -> Vec<Value> {
-    let id = || hex(&(origin.secret)()[..8]);
+fn spans(context: &ExporterContext, trace: Trace) -> Vec<Value> {
+    let id = || hex(&(context.random_bytes)()[..8]);
     let (trace_id, parent) = match trace.parent {
         Some(parent) => (hex(&parent.trace), Some(hex(&parent.span))),
-        None => (hex(&(origin.secret)()[..16]), None),
+        None => (hex(&(context.random_bytes)()[..16]), None),
     };
     let name = trace.command.to_uppercase().replace('|', " ");
-    let mut facts = vec![
+    let mut attrs = vec![
         ("db.system.name", "redis".to_owned()),
         ("db.namespace", trace.db.to_string()),
         ("db.operation.name", name.clone()),
         ("server.port", trace.port.to_string()),
     ];
     if let Some((index, commands)) = trace.entry {
-        facts.push(("quoris.entry.index", index.to_string()));
-        facts.push(("quoris.entry.commands", commands.to_string()));
+        attrs.push(("quoris.entry.index", index.to_string()));
+        attrs.push(("quoris.entry.commands", commands.to_string()));
     }
     let command = id();
-    let span = |id: &str, parent: Option<&str>, name: &str, kind, (from, to): (u64, u64), facts| {
+    let span = |id: &str, parent: Option<&str>, name: &str, kind, (from, to): (u64, u64), attrs| {
         json!({
             "traceId": trace_id,
             "spanId": id,
@@ -76,25 +76,25 @@ fn spans(origin: &Origin, trace: Trace) -> Vec<Value> {
             "kind": kind,
             "startTimeUnixNano": from.to_string(),
             "endTimeUnixNano": to.to_string(),
-            "attributes": attributes::<Vec<_>>(facts),
+            "attributes": attributes::<Vec<_>>(attrs),
         })
     };
-    let mut spans = vec![span(&command, parent.as_deref(), &name, SERVER, trace.time_ns, facts)];
-    for Step { name, peer, time_ns } in trace.steps {
+    let mut spans = vec![span(&command, parent.as_deref(), &name, SERVER, trace.time_ns, attrs)];
+    for TraceStep { name, peer, time_ns } in trace.steps {
         let kind = if peer.is_some() { CLIENT } else { INTERNAL };
-        let facts = peer.into_iter().map(|peer| ("quoris.follower", peer)).collect();
-        spans.push(span(&id(), Some(&command), name, kind, time_ns, facts));
+        let attrs = peer.into_iter().map(|peer| ("quoris.follower", peer)).collect();
+        spans.push(span(&id(), Some(&command), name, kind, time_ns, attrs));
     }
     spans
 }
 
 /// Builds the body of `POST /v1/metrics`.
 pub(super) fn metrics(
-    origin: &Origin,
+    context: &ExporterContext,
     started_ns: u64,
     nodes: impl IntoIterator<Item = (u16, Vec<Sample>)>,
 ) -> Value {
-    let (start, now) = (started_ns.to_string(), ((origin.unix_us)() * 1000).to_string());
+    let (start, now) = (started_ns.to_string(), ((context.unix_us)() * 1000).to_string());
     let mut families: BTreeMap<&str, (&Metric, Vec<Value>)> = BTreeMap::new();
     for (port, samples) in nodes {
         for Sample { metric, labels, value } in samples {
@@ -123,7 +123,7 @@ pub(super) fn metrics(
         };
         json!({ "name": metric.name, "description": metric.help, kind: data })
     });
-    envelope(origin, "resourceMetrics", "scopeMetrics", "metrics", &families.collect::<Vec<_>>())
+    envelope(context, "resourceMetrics", "scopeMetrics", "metrics", &families.collect::<Vec<_>>())
 }
 
 fn point(value: Found) -> Value {
@@ -149,24 +149,24 @@ fn point(value: Found) -> Value {
 }
 
 /// Wraps `items` in the resource and scope objects that every OTLP request has.
-fn envelope(origin: &Origin, by: &str, within: &str, what: &str, items: &[Value]) -> Value {
+fn envelope(context: &ExporterContext, resource_key: &str, within: &str, items_key: &str, items: &[Value]) -> Value {
     let resource = attributes([
         ("service.name", "quoris".to_owned()),
-        ("service.version", origin.version.to_owned()),
-        ("service.instance.id", origin.instance.clone()),
+        ("service.version", context.version.to_owned()),
+        ("service.instance.id", context.instance.clone()),
     ]);
-    let scope = json!({ "name": "quoris", "version": origin.version });
+    let scope = json!({ "name": "quoris", "version": context.version });
     json!({
-        by: [{
+        resource_key: [{
             "resource": { "attributes": resource },
-            within: [{ "scope": scope, what: items }],
+            within: [{ "scope": scope, items_key: items }],
         }],
     })
 }
 
-fn attributes<I: IntoIterator<Item = (&'static str, String)>>(facts: I) -> Value {
-    let fact = |(name, value)| json!({ "key": name, "value": { "stringValue": value } });
-    Value::Array(facts.into_iter().map(fact).collect())
+fn attributes<I: IntoIterator<Item = (&'static str, String)>>(attrs: I) -> Value {
+    let attr = |(name, value)| json!({ "key": name, "value": { "stringValue": value } });
+    Value::Array(attrs.into_iter().map(attr).collect())
 }
 
 fn hex(bytes: &[u8]) -> String {
@@ -183,18 +183,18 @@ mod tests {
 
     use super::*;
 
-    fn origin() -> Origin {
-        Origin {
+    fn origin() -> ExporterContext {
+        ExporterContext {
             version: "1.2.3",
             instance: "here:7000".to_owned(),
             unix_us: || 5,
-            secret: || [0xab; 20],
+            random_bytes: || [0xab; 20],
         }
     }
 
     #[test]
-    fn a_command_is_part_of_its_clients_trace_and_has_steps() {
-        let step = Step { name: "follow", peer: Some("b:1".to_owned()), time_ns: (2, 3) };
+    fn command_span_joins_client_trace_and_has_child_spans() {
+        let step = TraceStep { name: "follow", peer: Some("b:1".to_owned()), time_ns: (2, 3) };
         let trace = Trace {
             parent: Some(Parent { trace: [1; 16], span: [2; 8] }),
             command: "config|get".to_owned(),
@@ -204,8 +204,8 @@ mod tests {
             time_ns: (1, 4),
             steps: vec![step],
         };
-        let told = traces(&origin(), vec![trace]);
-        let spans = &told["resourceSpans"][0]["scopeSpans"][0]["spans"];
+        let body = traces(&origin(), vec![trace]);
+        let spans = &body["resourceSpans"][0]["scopeSpans"][0]["spans"];
         assert_eq!(spans[0]["name"], "CONFIG GET");
         assert_eq!(spans[0]["traceId"], "01".repeat(16));
         assert_eq!(spans[0]["parentSpanId"], "02".repeat(8));
@@ -215,7 +215,7 @@ mod tests {
     }
 
     #[test]
-    fn what_lies_beyond_all_bounds_has_a_bucket_of_its_own() {
+    fn overflow_bucket_has_no_explicit_bound() {
         let buckets = vec![(1.0, 2), (2.0, 0), (f64::MAX, 1)];
         let point = point(Found::Buckets { sum: 9.5, count: 3, buckets });
         let expected = json!({

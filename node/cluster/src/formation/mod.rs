@@ -52,19 +52,19 @@ use sha2::{Digest, Sha256};
 const FILE: &str = "formation";
 const FORMAT: u32 = 1;
 /// Metadata key of the newest topology that this node has seen.
-const SEEN: &[u8] = b"cluster/topology";
+const TOPOLOGY_KEY: &[u8] = b"cluster/topology";
 /// Metadata key of the configured address at the time the topology was last up to date.
-const LOCAL: &[u8] = b"node/local-address";
+const LOCAL_ADDRESS_KEY: &[u8] = b"node/local-address";
 /// Metadata prefixes of the Raft groups and of the state derived from them.
-const WIPED: [&[u8]; 2] = [b"raft/", b"cluster/"];
+const GROUP_PREFIXES: [&[u8]; 2] = [b"raft/", b"cluster/"];
 /// Metadata prefix of the node's own state.
-const OWN: &[u8] = b"node/";
+const NODE_PREFIX: &[u8] = b"node/";
 /// Metadata key of a standalone node's bus secret, which it shares with the nodes that it invites.
-const SECRET: &[u8] = b"node/secret";
+const SECRET_KEY: &[u8] = b"node/secret";
 /// Metadata key that is present if the cluster has removed this node.
-const REMOVED: &[u8] = b"cluster/removed";
+const REMOVED_KEY: &[u8] = b"cluster/removed";
 /// Metadata key of the cluster that expects a member at this standalone node's address.
-const CLAIM: &[u8] = b"cluster/claim";
+const CLAIM_KEY: &[u8] = b"cluster/claim";
 
 /// An error loading or changing the formation state.
 #[derive(Debug, thiserror::Error)]
@@ -103,7 +103,7 @@ enum Stage {
 
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Record {
+struct FormationFile {
     format: u32,
     stage: Stage,
     plan: Plan,
@@ -114,7 +114,7 @@ struct Record {
 pub struct Formation {
     me: NodeId,
     plan: Plan,
-    is_alone: bool,
+    is_standalone: bool,
     secret: Secret,
     preserved_writes: Option<PathBuf>,
 }
@@ -142,18 +142,18 @@ impl Formation {
         let record = if exists { Some(read(disk, &path, id_of(data))?) } else { None };
         let Some(mut record) = record.filter(|record| record.stage != Stage::Left) else {
             if exists {
-                begin_anew(disk, meta, data, entropy)?;
+                reset_node(disk, meta, data, entropy)?;
             }
             let me = id_of(data);
-            let plan = alone(me, address)?;
-            let seen = seen_topology(meta)?.and_then(|seen| seen.cluster_id());
+            let plan = standalone_plan(me, address)?;
+            let seen = stored_topology(meta)?.and_then(|seen| seen.cluster_id());
             if let Some(cluster) = seen.filter(|cluster| *cluster != plan.cluster_id) {
-                let problem =
+                let error =
                     format!("missing, although this node is a member of cluster {cluster}");
-                return Err(FormationError::Corrupt { path, problem });
+                return Err(FormationError::Corrupt { path, problem: error });
             }
             let secret = secret.map_or_else(|| own_secret(meta, entropy), Ok)?;
-            return Ok(Self { me, plan, is_alone: true, secret, preserved_writes: None });
+            return Ok(Self { me, plan, is_standalone: true, secret, preserved_writes: None });
         };
         let me = id_of(data);
         let mut preserved_writes = None;
@@ -166,7 +166,7 @@ impl Formation {
             }
             wipe(disk, meta, data)?;
             // The plan's entry for this node corresponds to the current configured address.
-            remember_local_address(meta, address)?;
+            store_local_address(meta, address)?;
             meta.flush()?;
             record.stage = Stage::Formed;
             write(disk, &path, &record)?;
@@ -174,7 +174,7 @@ impl Formation {
         let planned = || record.plan.secret.as_ref().and_then(|secret| Secret::new(&*secret.0));
         let secret = secret.or_else(planned);
         let secret = secret.map_or_else(|| own_secret(meta, entropy), Ok)?;
-        Ok(Self { me, plan: record.plan, is_alone: false, secret, preserved_writes })
+        Ok(Self { me, plan: record.plan, is_standalone: false, secret, preserved_writes })
     }
 
     /// Returns this node's ID.
@@ -193,7 +193,7 @@ impl Formation {
     }
 
     /// Whether this node must bootstrap its shard's group.
-    pub fn founds_shard(&self) -> bool {
+    pub fn bootstraps_shard(&self) -> bool {
         match &self.plan.guest {
             Some(guest) => guest.founds_shard,
             None => self.shard().members.first() == Some(&self.me),
@@ -201,14 +201,14 @@ impl Formation {
     }
 
     /// Whether this node must bootstrap the topology group.
-    pub fn founds_topology(&self) -> bool {
+    pub fn bootstraps_topology(&self) -> bool {
         self.plan.guest.is_none() && self.plan.nodes.first().is_some_and(|node| node.id == self.me)
     }
 
     /// Whether the node has never accepted a plan. It may still have invited other nodes into its
     /// own cluster.
-    pub fn is_alone(&self) -> bool {
-        self.is_alone
+    pub fn is_standalone(&self) -> bool {
+        self.is_standalone
     }
 
     /// Returns the cluster ID, which every bus message carries.
@@ -238,7 +238,7 @@ impl Formation {
     }
 
     /// Whether the cluster bus uses TLS unless configured otherwise.
-    pub fn encrypts(&self) -> bool {
+    pub fn is_bus_encrypted(&self) -> bool {
         self.plan.is_encrypted
     }
 
@@ -252,11 +252,11 @@ impl Formation {
         if let Some(guest) = &self.plan.guest {
             return guest.seed();
         }
-        let drawn = self.plan.secret.as_ref().filter(|_| !self.is_alone)?;
+        let generated = self.plan.secret.as_ref().filter(|_| !self.is_standalone)?;
         let digest = Sha256::new()
             .chain_update(b"quoris hash seed")
             .chain_update(self.plan.cluster_id.as_bytes())
-            .chain_update(drawn.0.as_bytes())
+            .chain_update(generated.0.as_bytes())
             .finalize();
         Some(digest[..16].try_into().expect("a digest has 32 bytes"))
     }
@@ -266,15 +266,15 @@ impl Formation {
     ///
     /// # Errors
     /// Returns an error if the metadata cannot be read.
-    pub fn first_topology(&self, meta: &dyn Meta) -> Result<Topology, MetaError> {
+    pub fn initial_topology(&self, meta: &dyn Meta) -> Result<Topology, MetaError> {
         let seen =
-            seen_topology(meta)?.filter(|seen| seen.cluster_id() == Some(self.plan.cluster_id));
-        Ok(seen.unwrap_or_else(|| Topology::of_plan(&self.plan)))
+            stored_topology(meta)?.filter(|seen| seen.cluster_id() == Some(self.plan.cluster_id));
+        Ok(seen.unwrap_or_else(|| Topology::from_plan(&self.plan)))
     }
 }
 
-fn seen_topology(meta: &dyn Meta) -> Result<Option<Topology>, MetaError> {
-    Ok(meta.get(SEEN)?.and_then(|bytes| Topology::restore(&bytes).ok()))
+fn stored_topology(meta: &dyn Meta) -> Result<Option<Topology>, MetaError> {
+    Ok(meta.get(TOPOLOGY_KEY)?.and_then(|bytes| Topology::restore(&bytes).ok()))
 }
 
 /// The cluster that has claimed this node's address, if any.
@@ -282,7 +282,7 @@ fn seen_topology(meta: &dyn Meta) -> Result<Option<Topology>, MetaError> {
 /// # Errors
 /// If the metadata cannot be read.
 pub fn stored_claim(meta: &dyn Meta) -> Result<Option<ClusterId>, MetaError> {
-    Ok(meta.get(CLAIM)?.and_then(|bytes| bytes.try_into().ok()).map(ClusterId::new))
+    Ok(meta.get(CLAIM_KEY)?.and_then(|bytes| bytes.try_into().ok()).map(ClusterId::new))
 }
 
 /// Stores or removes the claim durably.
@@ -291,8 +291,8 @@ pub fn stored_claim(meta: &dyn Meta) -> Result<Option<ClusterId>, MetaError> {
 /// If the metadata cannot be written.
 pub fn store_claim(meta: &dyn Meta, cluster: Option<ClusterId>) -> Result<(), MetaError> {
     match cluster {
-        Some(cluster) => meta.put(CLAIM, cluster.as_bytes())?,
-        None => meta.delete(CLAIM)?,
+        Some(cluster) => meta.put(CLAIM_KEY, cluster.as_bytes())?,
+        None => meta.delete(CLAIM_KEY)?,
     }
     meta.flush()
 }
@@ -301,8 +301,8 @@ pub fn store_claim(meta: &dyn Meta, cluster: Option<ClusterId>) -> Result<(), Me
 ///
 /// # Errors
 /// If the metadata cannot be written.
-pub fn remember_topology(meta: &dyn Meta, topology: &Topology) -> Result<(), MetaError> {
-    meta.put(SEEN, &topology.snapshot())
+pub fn store_topology(meta: &dyn Meta, topology: &Topology) -> Result<(), MetaError> {
+    meta.put(TOPOLOGY_KEY, &topology.snapshot())
 }
 
 /// Whether the node knows that its cluster has removed it.
@@ -310,15 +310,15 @@ pub fn remember_topology(meta: &dyn Meta, topology: &Topology) -> Result<(), Met
 /// # Errors
 /// If the metadata cannot be read.
 pub fn was_removed(meta: &dyn Meta) -> Result<bool, MetaError> {
-    Ok(meta.get(REMOVED)?.is_some())
+    Ok(meta.get(REMOVED_KEY)?.is_some())
 }
 
 /// Durably records that the cluster has removed this node.
 ///
 /// # Errors
 /// If the metadata cannot be written.
-pub fn remember_removal(meta: &dyn Meta) -> Result<(), MetaError> {
-    meta.put_durable(REMOVED, b"1")
+pub fn store_removal(meta: &dyn Meta) -> Result<(), MetaError> {
+    meta.put_durable(REMOVED_KEY, b"1")
 }
 
 /// Returns the address saved by [`store_local_address`], if any.
@@ -326,7 +326,7 @@ pub fn remember_removal(meta: &dyn Meta) -> Result<(), MetaError> {
 /// # Errors
 /// If the metadata cannot be read.
 pub fn last_local_address(meta: &dyn Meta) -> Result<Option<Address>, MetaError> {
-    let bytes = meta.get(LOCAL)?;
+    let bytes = meta.get(LOCAL_ADDRESS_KEY)?;
     Ok(bytes.and_then(|bytes| serde_json::from_slice(&bytes).ok()))
 }
 
@@ -334,9 +334,9 @@ pub fn last_local_address(meta: &dyn Meta) -> Result<Option<Address>, MetaError>
 ///
 /// # Errors
 /// If the metadata cannot be written.
-pub fn remember_local_address(meta: &dyn Meta, address: &Address) -> Result<(), MetaError> {
+pub fn store_local_address(meta: &dyn Meta, address: &Address) -> Result<(), MetaError> {
     let bytes = serde_json::to_vec(address).expect("an address serializes as JSON");
-    meta.put(LOCAL, &bytes)
+    meta.put(LOCAL_ADDRESS_KEY, &bytes)
 }
 
 /// Stores a plan durably. It takes effect at the next start.
@@ -344,7 +344,7 @@ pub fn remember_local_address(meta: &dyn Meta, address: &Address) -> Result<(), 
 /// # Errors
 /// Returns an error if the file cannot be written. The plan may or may not take effect then.
 pub fn accept(disk: &dyn Disk, dir: &Path, plan: &Plan) -> Result<(), FormationError> {
-    let record = Record { format: FORMAT, stage: Stage::Accepted, plan: plan.clone() };
+    let record = FormationFile { format: FORMAT, stage: Stage::Accepted, plan: plan.clone() };
     write(disk, &dir.join(FILE), &record)
 }
 
@@ -353,7 +353,7 @@ pub fn accept(disk: &dyn Disk, dir: &Path, plan: &Plan) -> Result<(), FormationE
 /// # Errors
 /// Returns an error if the file cannot be written. The reset may or may not happen then.
 pub fn leave(disk: &dyn Disk, dir: &Path, plan: &Plan) -> Result<(), FormationError> {
-    let record = Record { format: FORMAT, stage: Stage::Left, plan: plan.clone() };
+    let record = FormationFile { format: FORMAT, stage: Stage::Left, plan: plan.clone() };
     write(disk, &dir.join(FILE), &record)
 }
 
@@ -369,10 +369,10 @@ pub fn withdraw(disk: &dyn Disk, dir: &Path) -> Result<(), FormationError> {
     disk.sync_dir(dir).map_err(io_error("sync the directory", dir))
 }
 
-fn read(disk: &dyn Disk, path: &Path, me: NodeId) -> Result<Record, FormationError> {
+fn read(disk: &dyn Disk, path: &Path, me: NodeId) -> Result<FormationFile, FormationError> {
     let corrupt = |problem: String| FormationError::Corrupt { path: path.to_owned(), problem };
     let bytes = read_file(disk, path).map_err(io_error("read the file", path))?;
-    let record: Record =
+    let record: FormationFile =
         serde_json::from_slice(&bytes).map_err(|error| corrupt(error.to_string()))?;
     if record.format != FORMAT {
         return Err(corrupt(format!("unsupported format {}", record.format)));
@@ -385,7 +385,7 @@ fn read(disk: &dyn Disk, path: &Path, me: NodeId) -> Result<Record, FormationErr
     Ok(record)
 }
 
-fn write(disk: &dyn Disk, path: &Path, record: &Record) -> Result<(), FormationError> {
+fn write(disk: &dyn Disk, path: &Path, record: &FormationFile) -> Result<(), FormationError> {
     let bytes = serde_json::to_vec(record).expect("the formation file serializes as JSON");
     replace_private_file(disk, path, &bytes).map_err(io_error("write the file", path))
 }
@@ -394,19 +394,19 @@ fn write(disk: &dyn Disk, path: &Path, record: &Record) -> Result<(), FormationE
 /// accepted the plan (or its writes have been preserved), and it has accepted no write since.
 fn wipe(disk: &dyn Disk, meta: &dyn Meta, data: &DataDir) -> Result<(), FormationError> {
     wipe_files(disk, data)?;
-    Ok(wipe_records(meta, &WIPED)?)
+    Ok(wipe_records(meta, &GROUP_PREFIXES)?)
 }
 
 /// Deletes all state of a removed node and gives it a new ID. The old Raft ID must never be reused,
 /// because its votes and acknowledgments are lost with the state.
-fn begin_anew(
+fn reset_node(
     disk: &dyn Disk,
     meta: &dyn Meta,
     data: &DataDir,
     entropy: &dyn Entropy,
 ) -> Result<(), FormationError> {
     wipe_files(disk, data)?;
-    wipe_records(meta, &[WIPED[0], WIPED[1], OWN])?;
+    wipe_records(meta, &[GROUP_PREFIXES[0], GROUP_PREFIXES[1], NODE_PREFIX])?;
     data.rename_node(disk, entropy.next_id())?;
     withdraw(disk, data.path())
 }
@@ -442,28 +442,28 @@ fn wipe_records(meta: &dyn Meta, prefixes: &[&[u8]]) -> Result<(), MetaError> {
 
 /// Returns a standalone node's bus secret, generating it at the first start.
 fn own_secret(meta: &dyn Meta, entropy: &dyn Entropy) -> Result<Secret, MetaError> {
-    let known = meta.get(SECRET)?.and_then(|bytes| Secret::new(String::from_utf8(bytes).ok()?));
+    let known = meta.get(SECRET_KEY)?.and_then(|bytes| Secret::new(String::from_utf8(bytes).ok()?));
     if let Some(secret) = known {
         return Ok(secret);
     }
-    let drawn = quoris_topology::Secret::draw(entropy.next_key());
-    meta.put_durable(SECRET, drawn.0.as_bytes())?;
-    Ok(Secret::new(drawn.0).expect("hex digits are visible ASCII"))
+    let generated = quoris_topology::Secret::from_random(entropy.next_key());
+    meta.put_durable(SECRET_KEY, generated.0.as_bytes())?;
+    Ok(Secret::new(generated.0).expect("hex digits are visible ASCII"))
 }
 
-fn alone(me: NodeId, address: &Address) -> Result<Plan, FormationError> {
-    let cluster = ClusterId::new(derive("cluster", me));
-    Plan::alone(cluster, me, own_shard(me), address.clone()).map_err(FormationError::Address)
+fn standalone_plan(me: NodeId, address: &Address) -> Result<Plan, FormationError> {
+    let cluster = ClusterId::new(derive_id("cluster", me));
+    Plan::single_node(cluster, me, own_shard(me), address.clone()).map_err(FormationError::Address)
 }
 
 /// The shard of a standalone node.
 fn own_shard(me: NodeId) -> ShardId {
-    ShardId::new(derive("shard", me))
+    ShardId::new(derive_id("shard", me))
 }
 
 /// Derives an ID from the node ID, so that a standalone node has the same cluster and shard IDs at
 /// every start.
-fn derive(what: &str, me: NodeId) -> [u8; 20] {
+fn derive_id(what: &str, me: NodeId) -> [u8; 20] {
     let digest = Sha256::new().chain_update(what).chain_update(me.as_bytes()).finalize();
     digest[..20].try_into().expect("a digest has 32 bytes")
 }

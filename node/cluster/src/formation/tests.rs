@@ -9,9 +9,9 @@ use crate::fixture;
 
 /// Yields 1, 2, 3, …
 #[derive(Default)]
-struct Drawn(std::cell::Cell<u64>);
+struct CountingEntropy(std::cell::Cell<u64>);
 
-impl Entropy for Drawn {
+impl Entropy for CountingEntropy {
     fn next_u64(&self) -> u64 {
         self.0.replace(self.0.get() + 1) + 1
     }
@@ -55,12 +55,12 @@ impl Node {
     fn load_with(&self, secret: Option<&str>) -> anyhow::Result<Formation> {
         let (address, secret) = (fixture::address(1), secret.and_then(Secret::new));
         Ok(self.try_start(|disk, meta, data| {
-            Formation::load(disk, meta, data, &address, secret, &Drawn::default())
+            Formation::load(disk, meta, data, &address, secret, &CountingEntropy::default())
         })??)
     }
 
     /// Writes the files and metadata that Raft groups would leave.
-    fn litter(&self) {
+    fn write_group_state(&self) {
         self.start(|disk, meta, data| {
             for dir in [data.aof(), data.snapshots()] {
                 disk.create_dir_all(&dir).unwrap();
@@ -73,7 +73,7 @@ impl Node {
         });
     }
 
-    fn litter_left(&self) -> usize {
+    fn group_state_count(&self) -> usize {
         self.start(|disk, meta, data| {
             let files = [data.aof(), data.snapshots()]
                 .iter()
@@ -89,36 +89,36 @@ impl Node {
 }
 
 #[test]
-fn a_fresh_node_is_a_whole_cluster_with_the_same_names_every_time() {
+fn new_node_is_standalone_with_stable_ids() {
     let node = Node::new();
     let first = node.load().unwrap();
-    assert!(first.is_alone());
+    assert!(first.is_standalone());
     assert_eq!(first.shard().members, [fixture::node(1)]);
     assert_eq!(first.secret(), node.load().unwrap().secret());
     assert_eq!(first.secret().reveal().len(), 64);
-    assert!(first.founds_shard() && first.founds_topology());
+    assert!(first.bootstraps_shard() && first.bootstraps_topology());
     assert_eq!(first.plan(), node.load().unwrap().plan());
-    let topology = node.start(|_, meta, _| first.first_topology(meta)).unwrap();
+    let topology = node.start(|_, meta, _| first.initial_topology(meta)).unwrap();
     assert_eq!(topology.assigned_slot_count(), 16384);
 }
 
 #[test]
-fn an_accepted_plan_counts_from_the_next_start_and_the_old_groups_are_gone() {
+fn accepted_plan_wipes_old_groups_at_next_start() {
     let node = Node::new();
-    node.litter();
+    node.write_group_state();
     node.accept(&fixture::plan(3)).unwrap();
     let formed = node.load().unwrap();
-    assert!(!formed.is_alone());
+    assert!(!formed.is_standalone());
     assert_eq!(*formed.plan(), fixture::plan(3));
     assert_eq!(formed.shard_group().0, formed.plan().shards[0].id.to_string());
     assert!(formed.hash_seed().is_some());
-    assert_eq!(node.litter_left(), 0);
+    assert_eq!(node.group_state_count(), 0);
     let kept = node.start(|_, meta, _| meta.get(b"node/hash-seed").unwrap());
     assert!(kept.is_some(), "only the groups are wiped");
 }
 
 #[test]
-fn another_secret_does_not_change_how_keys_are_hashed() {
+fn changing_secret_keeps_hash_seed() {
     let node = Node::new();
     assert_eq!(node.load_with(Some("own")).unwrap().hash_seed(), None);
     node.accept(&fixture::plan(3)).unwrap();
@@ -131,36 +131,36 @@ fn another_secret_does_not_change_how_keys_are_hashed() {
 }
 
 #[test]
-fn what_the_new_groups_write_survives_the_next_start() {
+fn formed_node_keeps_group_state_across_restarts() {
     let node = Node::new();
     node.accept(&fixture::plan(3)).unwrap();
     node.load().unwrap();
-    node.litter();
+    node.write_group_state();
     node.load().unwrap();
-    assert_eq!(node.litter_left(), 3);
+    assert_eq!(node.group_state_count(), 3);
 }
 
 /// Injects a power failure after each disk operation, starting when the plan arrives.
 #[test]
-fn a_crash_at_any_point_leaves_a_lonely_node_or_a_formed_one() {
+fn crash_while_forming_leaves_node_standalone_or_formed() {
     let mut was_formed = [false; 2];
     for changes in 0.. {
         let node = Node::new();
-        node.litter();
+        node.write_group_state();
         node.load().unwrap();
         node.disk.cut_power_after(changes);
         let accepted = node.accept(&fixture::plan(3)).is_ok();
         let finished = accepted && node.load().is_ok();
         node.disk.crash(changes);
         let after = node.load().unwrap();
-        assert!(!(accepted && after.is_alone()), "an accepted plan was lost at {changes}");
-        was_formed[usize::from(!after.is_alone())] = true;
-        if after.is_alone() {
-            assert_eq!(node.litter_left(), 3, "a standalone node lost its data at {changes}");
+        assert!(!(accepted && after.is_standalone()), "an accepted plan was lost at {changes}");
+        was_formed[usize::from(!after.is_standalone())] = true;
+        if after.is_standalone() {
+            assert_eq!(node.group_state_count(), 3, "a standalone node lost its data at {changes}");
             node.accept(&fixture::plan(3)).unwrap();
         }
         assert_eq!(*node.load().unwrap().plan(), fixture::plan(3));
-        assert_eq!(node.litter_left(), 0, "at {changes}");
+        assert_eq!(node.group_state_count(), 0, "at {changes}");
         if finished {
             break;
         }
@@ -169,8 +169,8 @@ fn a_crash_at_any_point_leaves_a_lonely_node_or_a_formed_one() {
 }
 
 #[test]
-fn a_guest_founds_nothing_that_exists() {
-    let mut topology = Topology::of_plan(&fixture::plan(6));
+fn invitee_bootstraps_only_a_new_shard() {
+    let mut topology = Topology::from_plan(&fixture::plan(6));
     let term = quoris_topology::Term(1);
     let shard = topology.shards()[1].id;
     let me = fixture::node(7);
@@ -190,7 +190,7 @@ fn a_guest_founds_nothing_that_exists() {
         let guest = Node::of(7);
         guest.accept(&plan).unwrap();
         let formed = guest.load().unwrap();
-        assert_eq!((formed.founds_shard(), formed.founds_topology()), (founds, false));
+        assert_eq!((formed.bootstraps_shard(), formed.bootstraps_topology()), (founds, false));
         assert_eq!((formed.hash_seed(), formed.shard().id), (Some([7; 16]), shard));
         assert_eq!(formed.secret().reveal(), "c0ffee");
     }
@@ -198,13 +198,13 @@ fn a_guest_founds_nothing_that_exists() {
 
 /// Injects a power failure after each disk operation, starting when the reset is requested.
 #[test]
-fn a_node_that_was_removed_begins_anew_under_another_name() {
+fn removed_node_resets_with_new_id() {
     for changes in 0.. {
         let node = Node::new();
         node.accept(&fixture::plan(3)).unwrap();
         let old = node.load().unwrap();
-        node.litter();
-        node.start(|_, meta, _| remember_removal(meta)).unwrap();
+        node.write_group_state();
+        node.start(|_, meta, _| store_removal(meta)).unwrap();
         node.disk.cut_power_after(changes);
         let left = node.try_start(|disk, _, data| leave(&**disk, data.path(), old.plan()));
         let left = left.is_ok_and(|left| left.is_ok());
@@ -213,12 +213,12 @@ fn a_node_that_was_removed_begins_anew_under_another_name() {
         let after = node.load().unwrap();
         if after.me() == old.me() {
             assert!(!left, "an acknowledged reset was lost at {changes}");
-            assert_eq!(node.litter_left(), 3, "at {changes}");
+            assert_eq!(node.group_state_count(), 3, "at {changes}");
             assert!(node.start(|_, meta, _| was_removed(meta)).unwrap());
             continue;
         }
-        assert!(after.is_alone(), "at {changes}");
-        assert_eq!(node.litter_left(), 0, "at {changes}");
+        assert!(after.is_standalone(), "at {changes}");
+        assert_eq!(node.group_state_count(), 0, "at {changes}");
         assert!(!node.start(|_, meta, _| was_removed(meta)).unwrap());
         assert_eq!(node.load().unwrap().me(), after.me(), "at {changes}");
         if finished {
@@ -228,7 +228,7 @@ fn a_node_that_was_removed_begins_anew_under_another_name() {
 }
 
 #[test]
-fn a_file_of_another_node_or_format_is_refused_by_name() {
+fn foreign_or_unsupported_formation_file_is_rejected() {
     let refused = |bytes: &[u8]| {
         let node = Node::new();
         node.start(|disk, _, data| {
@@ -237,8 +237,8 @@ fn a_file_of_another_node_or_format_is_refused_by_name() {
         node.load().unwrap_err().to_string()
     };
     assert!(refused(b"{}").starts_with("/node/formation: missing field"));
-    let mut foreign = Record { format: 1, stage: Stage::Formed, plan: fixture::plan(3) };
-    foreign.plan = Plan::alone(
+    let mut foreign = FormationFile { format: 1, stage: Stage::Formed, plan: fixture::plan(3) };
+    foreign.plan = Plan::single_node(
         ClusterId::new([9; 20]),
         fixture::node(9),
         ShardId::new([9; 20]),
@@ -253,23 +253,23 @@ fn a_file_of_another_node_or_format_is_refused_by_name() {
 }
 
 #[test]
-fn the_newest_topology_that_was_seen_is_where_the_next_start_begins() {
+fn restart_uses_last_stored_topology() {
     let node = Node::new();
     node.accept(&fixture::plan(3)).unwrap();
     let formed = node.load().unwrap();
     node.start(|_, meta, _| {
-        let mut topology = formed.first_topology(meta).unwrap();
+        let mut topology = formed.initial_topology(meta).unwrap();
         let mut moved = fixture::address(2);
         moved.port = 7777;
         let change =
             quoris_topology::Change::SetAddress { node: fixture::node(2), address: moved.clone() };
         topology.apply(change);
-        remember_topology(meta, &topology).unwrap();
-        let again = formed.first_topology(meta).unwrap();
+        store_topology(meta, &topology).unwrap();
+        let again = formed.initial_topology(meta).unwrap();
         assert_eq!(again.node(fixture::node(2)).unwrap().address(), moved);
         // A stored topology of another cluster is ignored.
-        remember_topology(meta, &Topology::of_plan(&fixture::plan(6))).unwrap();
-        let planned = formed.first_topology(meta).unwrap();
-        assert_eq!(planned, Topology::of_plan(formed.plan()));
+        store_topology(meta, &Topology::from_plan(&fixture::plan(6))).unwrap();
+        let planned = formed.initial_topology(meta).unwrap();
+        assert_eq!(planned, Topology::from_plan(formed.plan()));
     });
 }

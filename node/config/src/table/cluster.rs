@@ -23,9 +23,9 @@ const DIRECTIVES: &[Directive] = &[
          the configured ports and `dir`. Each further node uses the next ports and a \
          subdirectory of `dir` (`node-2`, `node-3`, ...).",
     )
-    .at_start(),
+    .immutable(),
     flag("cluster-enabled", true, "Enable the `CLUSTER` commands. With `no` they return an error, as in Redis.")
-        .at_start(),
+        .immutable(),
     flag(
         "cluster-require-join",
         false,
@@ -34,15 +34,15 @@ const DIRECTIVES: &[Directive] = &[
          standalone server until a former peer contacts it.",
     ),
     integer("cluster-port", PORT, 0, "TCP port of the cluster bus; 0 means `port` + 10000.")
-        .at_start()
-        .nodes_own(),
+        .immutable()
+        .node_local(),
     text(
         "cluster-secret-file",
         "",
         "File that contains the shared secret with which nodes authenticate each other. If \
          not set, the node uses the secret that it received when the cluster was created.",
     )
-    .at_start(),
+    .immutable(),
     integer(
         "cluster-node-timeout",
         (100, 60_000),
@@ -50,7 +50,7 @@ const DIRECTIVES: &[Directive] = &[
         "Election timeout in milliseconds. A follower that receives no heartbeat starts an \
          election after 50 to 100% of this time. Nodes may use different values.",
     )
-    .at_start(),
+    .immutable(),
     flag(
         "cluster-balance-leaders",
         true,
@@ -85,10 +85,10 @@ const DIRECTIVES: &[Directive] = &[
          observe is used.",
     )
     .checked(checks::address)
-    .nodes_own(),
+    .node_local(),
     text("cluster-announce-hostname", "", "Host name advertised to clients.")
         .checked(checks::hostname)
-        .nodes_own(),
+        .node_local(),
     text(
         "cluster-zone",
         "",
@@ -97,16 +97,16 @@ const DIRECTIVES: &[Directive] = &[
     )
     .alias("availability-zone")
     .checked(checks::zone)
-    .nodes_own(),
+    .node_local(),
     integer("cluster-announce-port", PORT, 0, "Client port to advertise; 0 means `port`.")
-        .nodes_own(),
+        .node_local(),
     integer(
         "cluster-announce-bus-port",
         PORT,
         0,
         "Cluster bus port to advertise to other nodes; 0 means `cluster-port`.",
     )
-    .nodes_own(),
+    .node_local(),
     choice(
         "cluster-preferred-endpoint-type",
         EndpointType::WORDS,

@@ -13,7 +13,7 @@ pub(super) const GROUP: Group = Group {
     directives: DIRECTIVES,
 };
 
-const FORK: &str = "snapshots are triggered by log size, see snapshot-log-bytes";
+const SNAPSHOTS: &str = "snapshots are triggered by log size, see snapshot-log-bytes";
 const TESTS: &str = "it exists only for the Redis test suite";
 const RDB: &str = "snapshots use their own file format";
 const AOF: &str = "the log is always enabled and is never rewritten, see appendfsync";
@@ -26,7 +26,7 @@ const SUPERVISOR: &str = "the node always runs in the foreground, use a service 
 const PROCESS: &str = "Quoris does not manage this process setting";
 const SYSLOG: &str = "logs are written to a file or to standard output, see logfile";
 const ARRAYS: &str = "arrays and vector sets are not supported";
-const MOVES: &str = "slot migration does its own pacing, see migration-max-bytes-per-sec";
+const MIGRATION: &str = "slot migration does its own pacing, see migration-max-bytes-per-sec";
 const ANNOUNCED: &str = "use cluster-announce-hostname, cluster-announce-port and the related directives";
 const PRODUCERS: &str = "set it per stream with XCFGSET";
 const SLOWLOG: &str = "the slow log keeps up to 32 arguments of 128 bytes each";
@@ -45,9 +45,9 @@ const DIRECTIVES: &[Directive] = &[
         Kind::Words { default: &[], check: checks::save, accumulates: true },
         "Snapshot schedule, as pairs of seconds and changes.",
     )
-    .ignored(FORK),
-    flag("stop-writes-on-bgsave-error", true, "Reject writes after a failed background save.").ignored(FORK),
-    flag("rdbchecksum", true, "Add a checksum to RDB files.").at_start().ignored(RDB),
+    .ignored(SNAPSHOTS),
+    flag("stop-writes-on-bgsave-error", true, "Reject writes after a failed background save.").ignored(SNAPSHOTS),
+    flag("rdbchecksum", true, "Add a checksum to RDB files.").immutable().ignored(RDB),
     flag("rdb-save-incremental-fsync", true, "Sync RDB files incrementally.").ignored(RDB),
     integer(
         "rdb-key-save-delay",
@@ -84,8 +84,8 @@ const DIRECTIVES: &[Directive] = &[
         "Master to replicate from.",
     )
     .alias("slaveof")
-    .at_start()
-    .refused("it would replace the data on every restart, send REPLICAOF to the running node instead"),
+    .immutable()
+    .rejected("it would replace the data on every restart, send REPLICAOF to the running node instead"),
     memory("replica-full-sync-buffer-limit", I64, 0, "Size of a replica's buffer during a full resync.")
         .ignored(RAFT),
     flag("repl-diskless-sync", true, "Send full resyncs without writing an RDB file.").ignored(RAFT),
@@ -138,7 +138,7 @@ const DIRECTIVES: &[Directive] = &[
     .ignored("a replica that has diverged stops serving"),
     // Redis's cluster bus.
     text("cluster-config-file", "nodes.conf", "File that stores the cluster state.")
-        .at_start()
+        .immutable()
         .ignored("the cluster state is stored in dir"),
     integer("cluster-replica-validity-factor", I32, 10, "Staleness limit for promoting a replica.")
         .alias("cluster-slave-validity-factor")
@@ -171,17 +171,17 @@ const DIRECTIVES: &[Directive] = &[
     flag("dynamic-hz", true, "Raise `hz` when many clients are connected.")
         .ignored("hz is always used as configured"),
     // Threads and processes.
-    integer("io-threads", (1, 128), 1, "Number of I/O threads.").at_start().ignored(ONE_THREAD),
-    flag("io-threads-do-reads", false, "Use the I/O threads for reads.").at_start().ignored(ONE_THREAD),
-    flag("daemonize", false, "Run as a daemon.").at_start().ignored(SUPERVISOR),
+    integer("io-threads", (1, 128), 1, "Number of I/O threads.").immutable().ignored(ONE_THREAD),
+    flag("io-threads-do-reads", false, "Use the I/O threads for reads.").immutable().ignored(ONE_THREAD),
+    flag("daemonize", false, "Run as a daemon.").immutable().ignored(SUPERVISOR),
     choice("supervised", &["upstart", "systemd", "auto", "no"], "no", "Service manager to notify.")
-        .at_start()
+        .immutable()
         .ignored(SUPERVISOR),
-    text("pidfile", "", "Path of the PID file.").at_start().ignored(SUPERVISOR),
-    text("server_cpulist", "", "CPU affinity of the server threads.").at_start().ignored(PROCESS),
-    text("bio_cpulist", "", "CPU affinity of background I/O threads.").at_start().ignored(PROCESS),
-    text("aof_rewrite_cpulist", "", "CPU affinity of AOF rewrites.").at_start().ignored(PROCESS),
-    text("bgsave_cpulist", "", "CPU affinity of background saves.").at_start().ignored(PROCESS),
+    text("pidfile", "", "Path of the PID file.").immutable().ignored(SUPERVISOR),
+    text("server_cpulist", "", "CPU affinity of the server threads.").immutable().ignored(PROCESS),
+    text("bio_cpulist", "", "CPU affinity of background I/O threads.").immutable().ignored(PROCESS),
+    text("aof_rewrite_cpulist", "", "CPU affinity of AOF rewrites.").immutable().ignored(PROCESS),
+    text("bgsave_cpulist", "", "CPU affinity of background saves.").immutable().ignored(PROCESS),
     choice(
         "oom-score-adj",
         &["no", "yes", "relative", "absolute"],
@@ -199,8 +199,8 @@ const DIRECTIVES: &[Directive] = &[
         "OOM killer scores for masters, replicas and child processes.",
     )
     .ignored(PROCESS),
-    flag("disable-thp", true, "Disable transparent huge pages.").at_start().ignored(PROCESS),
-    flag("set-proc-title", true, "Change the process title.").at_start().ignored(PROCESS),
+    flag("disable-thp", true, "Disable transparent huge pages.").immutable().ignored(PROCESS),
+    flag("set-proc-title", true, "Change the process title.").immutable().ignored(PROCESS),
     text("proc-title-template", "{title} {listen-addr} {server-mode}", "Template for the process title.").ignored(PROCESS),
     integer("shutdown-timeout", I32, 10, "Seconds to wait for lagging replicas at shutdown.")
         .ignored("a leader transfers leadership before it shuts down"),
@@ -216,36 +216,36 @@ const DIRECTIVES: &[Directive] = &[
         "Shutdown options on SIGTERM.",
     )
     .ignored("the log is already on disk, so no final save is needed"),
-    text("server-cpulist", "", "CPU affinity of the server threads.").at_start().ignored(PROCESS),
-    text("bio-cpulist", "", "CPU affinity of background I/O threads.").at_start().ignored(PROCESS),
-    text("aof-rewrite-cpulist", "", "CPU affinity of AOF rewrites.").at_start().ignored(AOF),
-    text("bgsave-cpulist", "", "CPU affinity of background saves.").at_start().ignored(FORK),
+    text("server-cpulist", "", "CPU affinity of the server threads.").immutable().ignored(PROCESS),
+    text("bio-cpulist", "", "CPU affinity of background I/O threads.").immutable().ignored(PROCESS),
+    text("aof-rewrite-cpulist", "", "CPU affinity of AOF rewrites.").immutable().ignored(AOF),
+    text("bgsave-cpulist", "", "CPU affinity of background saves.").immutable().ignored(SNAPSHOTS),
     integer("lookahead", POSITIVE, 16, "Number of pipelined commands to parse ahead.")
         .ignored("all received commands are parsed"),
     flag("crash-log-enabled", true, "Log a stack trace on a crash.").ignored(PROCESS),
     flag("crash-memcheck-enabled", true, "Test memory after a crash.").ignored(PROCESS),
-    integer("socket-mark-id", I64, 0, "Socket mark of listening sockets.").at_start().ignored(PROCESS),
+    integer("socket-mark-id", I64, 0, "Socket mark of listening sockets.").immutable().ignored(PROCESS),
     text("bind-source-addr", "", "Source address of outgoing connections.").ignored(PROCESS),
     integer("max-new-connections-per-cycle", (1, 1000), 10, "Connections to accept per event loop cycle.")
         .ignored("all pending connections are accepted"),
     integer("max-new-tls-connections-per-cycle", (1, 1000), 1, "TLS connections to accept per event loop cycle.")
         .ignored("TLS handshakes run on a separate thread"),
-    flag("syslog-enabled", false, "Log to syslog.").at_start().ignored(SYSLOG),
-    text("syslog-ident", "redis", "Syslog identity.").at_start().ignored(SYSLOG),
+    flag("syslog-enabled", false, "Log to syslog.").immutable().ignored(SYSLOG),
+    text("syslog-ident", "redis", "Syslog identity.").immutable().ignored(SYSLOG),
     choice(
         "syslog-facility",
         &["user", "local0", "local1", "local2", "local3", "local4", "local5", "local6", "local7"],
         "local0",
         "Syslog facility.",
     )
-    .at_start()
+    .immutable()
     .ignored(SYSLOG),
-    flag("always-show-logo", false, "Print the logo.").at_start().ignored("there is no logo"),
+    flag("always-show-logo", false, "Print the logo.").immutable().ignored("there is no logo"),
     text("ignore-warnings", "", "Startup warnings to suppress.").ignored("warnings never prevent startup"),
     text("locale-collate", "", "Collation locale for `SORT ALPHA`.")
         .ignored("strings are compared bytewise so that all replicas agree"),
     choice("enable-module-command", &["no", "yes", "local"], "no", "Which clients may use `MODULE`.")
-        .at_start()
+        .immutable()
         .ignored(MODULES),
     // Added in Redis 8.4 and later.
     integer("array-slice-size", I32, 4096, "Number of positions in an array slice.").ignored(ARRAYS),
@@ -256,9 +256,9 @@ const DIRECTIVES: &[Directive] = &[
     integer("cluster-compatibility-sample-ratio", (0, 100), 0, "Percentage of commands checked for cluster compatibility.")
         .ignored("a node always runs as a cluster"),
     memory("cluster-slot-migration-handoff-max-lag-bytes", I64, 1 << 20, "Maximum lag at slot migration cutover.")
-        .ignored(MOVES),
+        .ignored(MIGRATION),
     integer("cluster-slot-migration-write-pause-timeout", I64, 10_000, "Maximum write pause at slot migration cutover.")
-        .ignored(MOVES),
+        .ignored(MIGRATION),
     flag("hide-user-data-from-log", false, "Omit user data from crash reports.")
         .ignored("Quoris writes no crash reports"),
     flag("key-memory-histograms", false, "Collect histograms of key sizes.")
@@ -266,15 +266,15 @@ const DIRECTIVES: &[Directive] = &[
     integer("slowlog-entry-max-argc", I32, 32, "Maximum number of arguments per slow log entry.").ignored(SLOWLOG),
     memory("slowlog-entry-max-string-len", I64, 128, "Maximum size of an argument in the slow log.").ignored(SLOWLOG),
     integer("stream-idmp-duration", POSITIVE, 100, "Seconds for which idempotent stream producer IDs are retained.")
-        .refused(PRODUCERS),
-    integer("stream-idmp-maxsize", POSITIVE, 100, "Maximum number of idempotent IDs retained per stream producer.").refused(PRODUCERS),
+        .rejected(PRODUCERS),
+    integer("stream-idmp-maxsize", POSITIVE, 100, "Maximum number of idempotent IDs retained per stream producer.").rejected(PRODUCERS),
     // Valkey directives.
     integer("active-defrag-cycle-us", I32, 500, "Duration of a defragmentation cycle in microseconds.")
         .ignored(DEFRAG),
-    text("cluster-announce-client-ipv4", "", "IPv4 address advertised only to clients.").refused(ANNOUNCED),
-    text("cluster-announce-client-ipv6", "", "IPv6 address advertised only to clients.").refused(ANNOUNCED),
-    integer("cluster-announce-client-port", PORT, 0, "Port advertised only to clients.").refused(ANNOUNCED),
-    integer("cluster-announce-client-tls-port", PORT, 0, "TLS port advertised only to clients.").refused(ANNOUNCED),
+    text("cluster-announce-client-ipv4", "", "IPv4 address advertised only to clients.").rejected(ANNOUNCED),
+    text("cluster-announce-client-ipv6", "", "IPv6 address advertised only to clients.").rejected(ANNOUNCED),
+    integer("cluster-announce-client-port", PORT, 0, "Port advertised only to clients.").rejected(ANNOUNCED),
+    integer("cluster-announce-client-tls-port", PORT, 0, "TLS port advertised only to clients.").rejected(ANNOUNCED),
     integer("cluster-blacklist-ttl", I64, 60, "Seconds before a forgotten node may rejoin.")
         .ignored("node removal is permanent"),
     choice(
@@ -285,22 +285,22 @@ const DIRECTIVES: &[Directive] = &[
     )
     .ignored("the cluster state is always synced to disk"),
     integer("cluster-databases", POSITIVE, 1, "Number of databases in cluster mode.")
-        .at_start()
+        .immutable()
         .ignored("see databases"),
     integer("cluster-manual-failover-timeout", I64, 5000, "Timeout of a manual failover.")
         .ignored(FAILOVER),
     integer("cluster-slot-migration-log-max-len", I64, 1000, "Number of finished slot migrations to retain.")
         .ignored("migrations are recorded in the event log"),
-    memory("slot-migration-max-failover-repl-bytes", I64, 0, "Maximum lag at slot migration cutover.").ignored(MOVES),
+    memory("slot-migration-max-failover-repl-bytes", I64, 0, "Maximum lag at slot migration cutover.").ignored(MIGRATION),
     flag("dual-channel-replication-enabled", false, "Replicate over two connections.")
         .ignored(RAFT),
     flag("extended-redis-compatibility", false, "Identify as Redis to clients.").ignored("a node always identifies as Redis"),
     text("hash-seed", "", "Seed of hash tables.")
-        .at_start()
+        .immutable()
         .sensitive()
         .ignored("all replicas already use the same seed"),
     flag("import-mode", false, "Suspend expiration during a data import.")
-        .refused("see cluster-cli import and REPLICAOF"),
+        .rejected("see cluster-cli import and REPLICAOF"),
     choice(
         "log-timestamp-format",
         &["legacy", "iso8601", "milliseconds"],
@@ -312,13 +312,13 @@ const DIRECTIVES: &[Directive] = &[
         .ignored("the batch size is always 16"),
     choice("rdb-version-check", &["strict", "relaxed"], "strict", "Whether to try loading RDB files from newer releases.")
         .ignored("unrecognized RDB content is always rejected"),
-    flag("mptcp", false, "Multipath TCP for clients.").at_start().ignored(TCP),
-    flag("repl-mptcp", false, "Multipath TCP for replication.").at_start().ignored(TCP),
-    integer("rdma-port", PORT, 0, "Port for RDMA.").refused(TCP),
+    flag("mptcp", false, "Multipath TCP for clients.").immutable().ignored(TCP),
+    flag("repl-mptcp", false, "Multipath TCP for replication.").immutable().ignored(TCP),
+    integer("rdma-port", PORT, 0, "Port for RDMA.").rejected(TCP),
     text("rdma-bind", "", "Addresses to listen on for RDMA.").ignored(TCP),
     integer("rdma-completion-vector", (-1, 1024), -1, "RDMA completion vector.").ignored(TCP),
     integer("rdma-rx-size", I32, 1 << 20, "RDMA receive buffer size.").ignored(TCP),
-    text("unixsocketgroup", "", "Group of the Unix socket file.").at_start().ignored(TCP),
+    text("unixsocketgroup", "", "Group of the Unix socket file.").immutable().ignored(TCP),
     integer("tls-auto-reload-interval", I32, 0, "Seconds between checks for changed certificates.")
         .ignored("certificate files are checked every second"),
     // Removed from Redis, but still found in configuration files.

@@ -5,8 +5,8 @@ mod data;
 mod ignored;
 mod limits;
 mod network;
-mod observe;
-mod persist;
+mod observability;
+mod persistence;
 mod tls;
 
 use super::directive::Directive;
@@ -25,9 +25,9 @@ pub struct Group {
 pub const GROUPS: &[Group] = &[
     network::GROUP,
     cluster::GROUP,
-    persist::GROUP,
+    persistence::GROUP,
     limits::GROUP,
-    observe::GROUP,
+    observability::GROUP,
     data::GROUP,
     tls::GROUP,
     ignored::GROUP,
@@ -94,7 +94,7 @@ const fn is_equal(a: &[u8], b: &[u8]) -> bool {
 
 /// Returns the index of the directive with this name or alias, ignoring case.
 pub(super) fn find(name: &str) -> Option<usize> {
-    DIRECTIVES.iter().position(|directive| directive.is_called(name))
+    DIRECTIVES.iter().position(|directive| directive.has_name(name))
 }
 
 /// Returns the directive with this name or alias, ignoring case.

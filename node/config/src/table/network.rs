@@ -15,14 +15,14 @@ const PORT: (i64, i64) = (0, 65535);
 const I32: (i64, i64) = (0, i32::MAX as i64);
 
 const DIRECTIVES: &[Directive] = &[
-    integer("port", PORT, 6379, "TCP port for client connections.").nodes_own(),
+    integer("port", PORT, 6379, "TCP port for client connections.").node_local(),
     special(
         "bind",
         Kind::Words { default: &["*", "-::*"], check: checks::bind, accumulates: false },
         "Addresses to listen on. `*` means all addresses. A `-` prefix marks an address as \
          optional, so the node starts even if it is unavailable.",
     )
-    .nodes_own(),
+    .node_local(),
     integer(
         "admin-port",
         PORT,
@@ -30,10 +30,10 @@ const DIRECTIVES: &[Directive] = &[
         "HTTP port for the dashboard, Prometheus `/metrics`, `/healthz` and `/readyz`. There \
          is one per process, on the `bind` addresses. 0 disables it.",
     )
-    .at_start()
-    .nodes_own(),
+    .immutable()
+    .node_local(),
     integer("tcp-backlog", I32, 511, "Length of the TCP accept queue.")
-        .at_start()
+        .immutable()
         .ignored("the backlog is always 1024, capped by the kernel limit"),
     integer(
         "tcp-keepalive",
@@ -56,7 +56,7 @@ const DIRECTIVES: &[Directive] = &[
         "",
         "File that contains the value of `requirepass` on a single line. Keeps the password off the command line and out of the configuration file.",
     )
-    .at_start(),
+    .immutable(),
     integer(
         "authentication-timeout",
         I32,
@@ -69,7 +69,7 @@ const DIRECTIVES: &[Directive] = &[
         "no",
         "Which clients may use `DEBUG`: none, all, or only local connections.",
     )
-    .at_start(),
+    .immutable(),
     choice(
         "enable-protected-configs",
         Permission::WORDS,
@@ -77,19 +77,19 @@ const DIRECTIVES: &[Directive] = &[
         "Which clients may change protected directives with `CONFIG SET`: none, all, or only \
          local connections.",
     )
-    .at_start(),
+    .immutable(),
     text("unixsocket", "", "Path of a Unix domain socket.")
-        .at_start()
-        .refused("Unix domain sockets are not supported, use port"),
+        .immutable()
+        .rejected("Unix domain sockets are not supported, use port"),
     special("unixsocketperm", Kind::Octal { max: 0o777, default: 0 }, "File mode of the Unix domain socket.")
-        .at_start()
+        .immutable()
         .ignored("Unix domain sockets are not supported"),
     text(
         "aclfile",
         "",
         "ACL file with one user per line, as an alternative to `user` lines.",
     )
-    .at_start(),
+    .immutable(),
     choice(
         "acl-pubsub-default",
         &["allchannels", "resetchannels"],

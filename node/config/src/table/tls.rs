@@ -2,7 +2,7 @@
 
 use super::Group;
 use crate::checks;
-use crate::choices::{BusEncryption, CertificateDemand};
+use crate::choices::{BusEncryption, TlsClientAuth};
 use crate::directive::{Directive, choice, flag, integer, text};
 
 pub(super) const GROUP: Group = Group {
@@ -25,22 +25,22 @@ const DIRECTIVES: &[Directive] = &[
         "TCP port for TLS client connections; 0 disables it. Set `port` to 0 to accept only \
          TLS.",
     )
-    .nodes_own(),
+    .node_local(),
     integer(
         "cluster-announce-tls-port",
         PORT,
         0,
         "TLS port to advertise to clients; 0 means `tls-port`.",
     )
-    .nodes_own(),
+    .node_local(),
     text("tls-cert-file", "", "Server certificate, followed by any intermediate certificates."),
     text("tls-key-file", "", "Private key of the server certificate."),
     text("tls-key-file-pass", "", "Passphrase of the private key.")
         .sensitive()
-        .refused("encrypted private keys are not supported, remove the passphrase with openssl pkey"),
+        .rejected("encrypted private keys are not supported, remove the passphrase with openssl pkey"),
     choice(
         "tls-auth-clients",
-        CertificateDemand::WORDS,
+        TlsClientAuth::WORDS,
         "yes",
         "Whether clients must present a trusted certificate (mutual TLS). With `optional`, a \
          certificate is verified only if one is presented.",

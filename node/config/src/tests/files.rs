@@ -18,13 +18,13 @@ fn load(text: &str, flags: &[Flag]) -> Result<Config, String> {
 fn flag(name: &str, words: &[&str]) -> Flag {
     Flag {
         name: name.into(),
-        words: words.iter().map(|word| (*word).into()).collect(),
-        place: crate::error::Place::Flags,
+        args: words.iter().map(|word| (*word).into()).collect(),
+        origin: crate::error::Origin::Flags,
     }
 }
 
 #[test]
-fn a_file_is_read_as_redis_reads_it() {
+fn parses_redis_conf_syntax() {
     let config = load(
         "# a comment\n\n  PORT 7000  \r\n\tproto-max-bulk-len\t10mb\nrequirepass \"a b\\x41\"\n\
          proto-max-bulk-len 20mb\nhash-max-ziplist-entries 7\nbind \"127.0.0.1 ::1\"\n\
@@ -43,7 +43,7 @@ fn a_file_is_read_as_redis_reads_it() {
 }
 
 #[test]
-fn save_lines_add_up_within_a_source() {
+fn save_lines_accumulate_within_a_source() {
     let file = "save 900 1\nsave 300 10 60 10000\n";
     let print = |config: Config| config.print("save").expect("a directive");
     assert_eq!(print(load(file, &[]).expect("valid")), "900 1 300 10 60 10000");
@@ -53,7 +53,7 @@ fn save_lines_add_up_within_a_source() {
 }
 
 #[test]
-fn what_has_no_effect_is_noticed_unless_it_is_the_default() {
+fn ignored_directives_warn_on_non_default_values() {
     let config = load("save 900 1\nappendonly yes\nrdbchecksum no\n", &[]).expect("valid");
     let notices: Vec<&str> =
         config.notices().iter().map(|notice| notice.rsplit('/').next().expect("a part")).collect();
@@ -67,7 +67,7 @@ fn what_has_no_effect_is_noticed_unless_it_is_the_default() {
 }
 
 #[test]
-fn what_is_wrong_is_told_in_one_line() {
+fn errors_report_location_and_cause() {
     for (text, expected) in [
         ("maxmemry 1gb", "quoris.conf:1: unknown directive 'maxmemry', did you mean 'maxmemory'?"),
         (
@@ -139,7 +139,7 @@ fn what_is_wrong_is_told_in_one_line() {
 }
 
 #[test]
-fn files_include_files() {
+fn include_reads_other_files() {
     let directory = tempfile::tempdir().expect("a directory");
     let write = |name: &str, text: String| {
         let path = directory.path().join(name);

@@ -4,24 +4,24 @@ use std::fs;
 
 use crate::{Config, SetError};
 
-fn of_nodes(flags: &[&str]) -> Result<Vec<Config>, String> {
+fn node_configs(flags: &[&str]) -> Result<Vec<Config>, String> {
     let config = Config::from_flags(flags).expect("valid flags");
-    config.of_nodes().map_err(|error| error.to_string())
+    config.into_node_configs().map_err(|error| error.to_string())
 }
 
 #[test]
-fn each_node_has_the_next_ports_and_its_own_directory() {
+fn nodes_get_consecutive_ports_and_subdirectories() {
     let flags =
         ["--nodes", "3", "--port", "7000", "--dir", "/data", "--cluster-announce-port", "9000"];
-    let nodes = of_nodes(&flags).expect("valid port ranges");
-    let told: Vec<_> = nodes
+    let nodes = node_configs(&flags).expect("valid port ranges");
+    let actual: Vec<_> = nodes
         .iter()
         .map(|node| {
             (node.port(), node.bus_port(), node.announced_port(), node.dir().to_str().unwrap())
         })
         .collect();
     assert_eq!(
-        told,
+        actual,
         [
             (7000, 17000, 9000, "/data"),
             (7001, 17001, 9001, "/data/node-2"),
@@ -29,20 +29,20 @@ fn each_node_has_the_next_ports_and_its_own_directory() {
         ]
     );
     assert!(nodes.iter().all(|node| node.host_ports() == Some(7000..=7002)));
-    let buses = of_nodes(&["--nodes", "2", "--cluster-port", "8000"]).expect("valid port ranges");
+    let buses = node_configs(&["--nodes", "2", "--cluster-port", "8000"]).expect("valid port ranges");
     assert_eq!(buses[1].bus_port(), 8001);
 }
 
 #[test]
-fn a_node_by_itself_is_what_it_always_was() {
-    let [node] = &of_nodes(&["--port", "0"]).expect("any port will do")[..] else {
+fn single_node_config_is_unchanged() {
+    let [node] = &node_configs(&["--port", "0"]).expect("any port will do")[..] else {
         panic!("expected one node")
     };
     assert_eq!((node.port(), node.host_ports()), (0, None));
 }
 
 #[test]
-fn ports_that_are_not_there_are_refused() {
+fn rejects_invalid_port_ranges() {
     for (flags, expected) in [
         (["--port", "0"], "running several nodes requires a non-zero port"),
         (["--port", "65535"], "2 consecutive ports starting at 65535 exceed 65535"),
@@ -50,24 +50,24 @@ fn ports_that_are_not_there_are_refused() {
         (["--cluster-port", "6380"], "the ranges of 2 ports starting at port and cluster-port overlap"),
     ] {
         let flags = [&["--nodes", "2"][..], &flags].concat();
-        let error = of_nodes(&flags).expect_err("invalid port ranges");
+        let error = node_configs(&flags).expect_err("invalid port ranges");
         assert_eq!(error, format!("command line: nodes: {expected}"));
     }
 }
 
 #[test]
-fn any_of_them_writes_the_file_for_all() {
+fn any_node_rewrites_the_shared_file() {
     let directory = tempfile::tempdir().expect("a directory");
     let path = directory.path().join("quoris.conf");
     let old = "nodes 2\nport 7000\ndir \"/data\"\nmaxclients 5\n";
     fs::write(&path, old).expect("write the file");
     let config = Config::load(Some(&path), &[]).expect("a valid file");
-    let mut second = config.of_nodes().expect("there are ports").pop().expect("there are two");
+    let mut second = config.into_node_configs().expect("there are ports").pop().expect("there are two");
     second.set(&[(b"maxclients", b"6")], true).expect("a valid value");
     second.rewrite().expect("a rewrite");
     let new = fs::read_to_string(&path).expect("the file is there");
     assert_eq!(new, old.replace('5', "6"));
 
-    let refused = second.set(&[(b"port", b"7005")], true).expect_err("ports must stay consecutive");
-    assert!(matches!(refused, SetError::Failed { name, .. } if name == "port"));
+    let error = second.set(&[(b"port", b"7005")], true).expect_err("ports must stay consecutive");
+    assert!(matches!(error, SetError::Failed { name, .. } if name == "port"));
 }

@@ -13,7 +13,7 @@ use super::table::{DIRECTIVES, GROUPS};
 use super::{AppendFsync, ClientClass, Config, Effect, Kind};
 
 #[test]
-fn every_name_is_there_once() {
+fn directive_names_are_unique() {
     let mut names = BTreeSet::new();
     for name in DIRECTIVES.iter().flat_map(super::Directive::names) {
         assert!(names.insert(name), "{name} is declared twice");
@@ -23,7 +23,7 @@ fn every_name_is_there_once() {
 }
 
 #[test]
-fn every_default_is_a_value_that_the_directive_takes() {
+fn defaults_round_trip_through_parse() {
     for directive in &DIRECTIVES {
         let value = directive.default_value();
         let printed = directive.print(&value);
@@ -33,17 +33,17 @@ fn every_default_is_a_value_that_the_directive_takes() {
 }
 
 #[test]
-fn summaries_are_sentences_and_reasons_are_not() {
+fn only_summaries_end_with_a_period() {
     for directive in &DIRECTIVES {
         assert!(directive.summary.ends_with('.'), "{}", directive.name);
-        if let Effect::Ignored(why) | Effect::Refused(why) = directive.effect {
+        if let Effect::Ignored(why) | Effect::Rejected(why) = directive.effect {
             assert!(!why.is_empty() && !why.ends_with('.'), "{}", directive.name);
         }
     }
 }
 
 #[test]
-fn secrets_are_marked() {
+fn secret_directives_are_marked_sensitive() {
     for directive in &DIRECTIVES {
         let named_so = ["pass", "masterauth", "masteruser", "seed"].iter().any(|part| {
             directive.name.contains(part) && matches!(directive.kind, Kind::Text { .. })
@@ -54,7 +54,7 @@ fn secrets_are_marked() {
 }
 
 #[test]
-fn typed_access_reads_what_was_given() {
+fn getters_return_configured_values() {
     let config = Config::from_flags(&[
         "--port",
         "7000",
@@ -103,7 +103,7 @@ fn typed_access_reads_what_was_given() {
     assert_eq!(config.hz(), 500);
     assert_eq!(config.latency_tracking_info_percentiles(), [50.0, 99.95]);
     assert!(config.notify_keyspace_events().contains_any(super::KeyspaceEvents::EXPIRED));
-    let limit = config.client_output_buffer_limit().of(ClientClass::PubSub);
+    let limit = config.client_output_buffer_limit().for_class(ClientClass::PubSub);
     assert_eq!((limit.hard_bytes, limit.soft_bytes, limit.soft_seconds), (1 << 20, 1 << 10, 5));
     assert!(config.dir().is_absolute() && config.dir().ends_with("data"));
 }

@@ -35,7 +35,7 @@ impl Redis {
         Some(Redis { child, directory })
     }
 
-    fn ask(&self, command: &[&str]) -> Reply {
+    fn request(&self, command: &[&str]) -> Reply {
         let mut input = Vec::new();
         encode_command(&mut input, command.iter().map(|word| word.as_bytes()));
         let mut stream =
@@ -141,11 +141,11 @@ const SETTINGS: &[&[&str]] = &[
 ];
 
 #[test]
-fn settings_are_answered_alike() {
+fn config_set_matches_redis() {
     let Some(redis) = Redis::start() else { return };
     let mut config = Config::default();
     for setting in SETTINGS {
-        let theirs = redis.ask(&[&["CONFIG", "SET"], *setting].concat());
+        let theirs = redis.request(&[&["CONFIG", "SET"], *setting].concat());
         let pairs: Vec<(&[u8], &[u8])> =
             setting.chunks(2).map(|pair| (pair[0].as_bytes(), pair[1].as_bytes())).collect();
         let ours = match config.set(&pairs, false) {
@@ -154,7 +154,7 @@ fn settings_are_answered_alike() {
         };
         assert_eq!(ours, theirs, "{setting:?}");
         if setting[0] != "requirepass" && setting[0] != "nonsense" {
-            let theirs = redis.ask(&["CONFIG", "GET", setting[0]]);
+            let theirs = redis.request(&["CONFIG", "GET", setting[0]]);
             let ours: Vec<Reply> = config
                 .get([setting[0]])
                 .into_iter()
@@ -167,7 +167,7 @@ fn settings_are_answered_alike() {
 }
 
 /// Directives whose value intentionally differs from Redis's default.
-const DIFFERENT: &[&str] = &[
+const DIFFERENT_DEFAULTS: &[&str] = &[
     // Quoris is durable and clustered by default.
     "appendonly",
     "cluster-enabled",
@@ -185,17 +185,17 @@ const DIFFERENT: &[&str] = &[
 ];
 
 #[test]
-fn redis_has_no_directive_that_is_unknown_here() {
+fn all_redis_directives_are_known() {
     let Some(redis) = Redis::start() else { return };
     let config = Config::default();
-    let theirs = redis.ask(&["CONFIG", "GET", "*"]);
+    let theirs = redis.request(&["CONFIG", "GET", "*"]);
     let theirs: Vec<&str> =
         theirs.as_slice().expect("an array").iter().filter_map(Reply::as_str).collect();
     assert!(theirs.len() > 300, "names and values");
     for pair in theirs.chunks(2) {
         let ours = config.print(pair[0]);
         assert!(ours.is_some(), "{} is unknown", pair[0]);
-        if !DIFFERENT.contains(&pair[0]) {
+        if !DIFFERENT_DEFAULTS.contains(&pair[0]) {
             assert_eq!(ours.as_deref(), Some(pair[1]), "{}", pair[0]);
         }
     }

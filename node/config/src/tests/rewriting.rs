@@ -25,7 +25,7 @@ fn rewritten(old: &str, pairs: &[(&str, &str)]) -> String {
 }
 
 #[test]
-fn order_and_comments_stay() {
+fn preserves_order_and_comments() {
     let old = "# hello\nport 7312\n\n\nmaxmemory 10mb\nmaxmemory 20mb\n  # indented\n\
                hash-max-ziplist-entries 7\nrequirepass \"a b\\x41\"\n";
     let pairs =
@@ -38,7 +38,7 @@ fn order_and_comments_stay() {
 }
 
 #[test]
-fn a_value_that_is_the_default_again_keeps_its_line() {
+fn keeps_line_of_value_reset_to_default() {
     assert_eq!(
         rewritten(
             "maxmemory 10mb\nappendfsync no\n",
@@ -49,7 +49,7 @@ fn a_value_that_is_the_default_again_keeps_its_line() {
 }
 
 #[test]
-fn directives_of_several_lines_grow_and_shrink() {
+fn multi_line_directives_grow_and_shrink() {
     let old = "save 900 1\nport 1\nsave 300 10\nclient-output-buffer-limit normal 1mb 1 1\n";
     assert_eq!(
         rewritten(old, &[("save", "5 5")]),
@@ -71,7 +71,7 @@ fn directives_of_several_lines_grow_and_shrink() {
 }
 
 #[test]
-fn lines_that_are_not_understood_become_comments() {
+fn unknown_lines_become_comments() {
     let directory = tempfile::tempdir().expect("a directory");
     let path = directory.path().join("quoris.conf");
     fs::write(&path, "port 1\n").expect("write the file");
@@ -86,7 +86,7 @@ fn lines_that_are_not_understood_become_comments() {
 }
 
 #[test]
-fn what_an_included_file_says_is_overruled() {
+fn overrides_values_from_included_files() {
     let directory = tempfile::tempdir().expect("a directory");
     let (main, other) = (directory.path().join("main.conf"), directory.path().join("other.conf"));
     fs::write(&other, "maxclients 5\nclient-output-buffer-limit normal 1 1 1\n").expect("write");
@@ -103,7 +103,7 @@ fn what_an_included_file_says_is_overruled() {
 }
 
 #[test]
-fn without_a_file_there_is_nothing_to_write() {
+fn fails_without_config_file() {
     let error = Config::default().rewrite().expect_err("no file");
     assert!(matches!(error, RewriteError::NoFile));
     assert_eq!(error.to_string(), "ERR The server is running without a config file");

@@ -12,7 +12,7 @@ fn set(config: &mut Config, pairs: &[(&str, &str)]) -> Result<Vec<&'static str>,
 }
 
 #[test]
-fn a_change_names_what_changed() {
+fn set_reports_changed_directives() {
     let mut config = Config::default();
     let pairs = [("MAXMEMORY", "10mb"), ("timeout", "0"), ("hash-max-ziplist-entries", "3")];
     assert_eq!(set(&mut config, &pairs), Ok(vec!["maxmemory", "hash-max-listpack-entries"]));
@@ -22,7 +22,7 @@ fn a_change_names_what_changed() {
 }
 
 #[test]
-fn all_are_set_or_none() {
+fn set_is_atomic() {
     let mut config = Config::default();
     let before = config.get(["*"]);
     for pairs in [
@@ -38,7 +38,7 @@ fn all_are_set_or_none() {
 }
 
 #[test]
-fn a_change_that_cannot_be_applied_is_undone() {
+fn undo_restores_previous_values() {
     let mut config = Config::default();
     let pairs: [(&[u8], &[u8]); 2] = [(b"maxclients", b"7"), (b"timeout", b"9")];
     let change = config.set(&pairs, false).expect("valid");
@@ -52,7 +52,7 @@ fn a_change_that_cannot_be_applied_is_undone() {
 }
 
 #[test]
-fn what_has_no_effect_is_kept_and_noticed() {
+fn ignored_directive_is_stored_with_a_notice() {
     let mut config = Config::default();
     let change = config.set(&[(b"save", b"60 1")], false).expect("valid");
     assert_eq!(change.notices.len(), 1);
@@ -73,7 +73,7 @@ fn protected_directives_need_permission() {
 }
 
 #[test]
-fn all_policies_of_redis_8_are_listed_in_its_order() {
+fn eviction_policy_error_matches_redis_8() {
     let refused = Config::default().set(&[(b"maxmemory-policy", b"foo")], false);
     assert_eq!(
         refused.expect_err("unknown policy").to_string(),
@@ -84,7 +84,7 @@ fn all_policies_of_redis_8_are_listed_in_its_order() {
 }
 
 #[test]
-fn patterns_find_names_once() {
+fn get_deduplicates_matches() {
     let config = Config::default();
     let names = |patterns: &[&str]| -> Vec<String> {
         config.get(patterns.iter().copied()).into_iter().map(|(name, _)| name).collect()

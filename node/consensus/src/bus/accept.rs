@@ -13,7 +13,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tonic::transport::server::Connected;
 
 use super::admission::{Admission, Caller, Ticket};
-use crate::tls::{BusTls, Stream, Wire};
+use crate::tls::{BusTls, Stream, BusStream};
 use crate::transport::Transport;
 
 /// Yields connections that are ready for HTTP/2. Never ends: accept errors, such as a lack of file
@@ -58,7 +58,7 @@ async fn handshake<S: Stream>(
     let caller = ticket.caller();
     let wire = tokio::select! {
         biased;
-        wire = tls.answer(stream, caller.source) => wire?,
+        wire = tls.accept(stream, caller.source) => wire?,
         _ = poll_fn(|cx| ticket.poll_outcome(cx)) => return None,
     };
     // The TLS handshake has proved that the peer knows the secret.
@@ -68,7 +68,7 @@ async fn handshake<S: Stream>(
 
 /// An accepted connection.
 pub(super) struct Accepted<S> {
-    wire: Wire<S>,
+    wire: BusStream<S>,
     caller: Arc<Caller>,
     /// `None` once the connection is authenticated.
     ticket: Option<Ticket>,

@@ -69,7 +69,7 @@ pub trait Admin: 'static {
 
     /// Called when an authenticated peer of another cluster expected a different node at this
     /// address.
-    fn claim(&self, cluster_id: &str) {
+    fn on_foreign_ping(&self, cluster_id: &str) {
         let _ = cluster_id;
     }
 
@@ -84,7 +84,7 @@ pub trait Admin: 'static {
 pub(super) struct AdminService(pub(super) SendWrapper<Rc<dyn Admin>>);
 
 impl AdminService {
-    fn check(&self, cluster_id: &str) -> Result<(), Status> {
+    fn check_cluster_id(&self, cluster_id: &str) -> Result<(), Status> {
         if self.0.cluster_id() == cluster_id {
             return Ok(());
         }
@@ -99,10 +99,10 @@ impl Service for AdminService {
         request: Request<wire::ProposeRequest>,
     ) -> Result<Response<wire::ProposeReply>, Status> {
         let request = request.into_inner();
-        self.check(&request.cluster_id)?;
+        self.check_cluster_id(&request.cluster_id)?;
         let work = self.0.propose(GroupId(request.group_id), request.payload);
         let result = SendWrapper::new(work).await;
-        Ok(Response::new(reply_of(result)))
+        Ok(Response::new(encode_propose_result(result)))
     }
 
     async fn announce(
@@ -110,7 +110,7 @@ impl Service for AdminService {
         request: Request<wire::AnnounceRequest>,
     ) -> Result<Response<wire::AnnounceReply>, Status> {
         let wire::AnnounceRequest { cluster_id, shard, leader, term } = request.into_inner();
-        self.check(&cluster_id)?;
+        self.check_cluster_id(&cluster_id)?;
         self.0.announce(Announcement { shard: GroupId(shard), leader, term });
         Ok(Response::new(wire::AnnounceReply {}))
     }
@@ -122,9 +122,9 @@ impl Service for AdminService {
         let caller = request.extensions().get::<Arc<Caller>>().map(|caller| caller.source);
         let at = caller.ok_or_else(|| Status::internal("the caller's address is unknown"))?;
         let wire::PingRequest { cluster_id, from, news, to } = request.into_inner();
-        self.check(&cluster_id).inspect_err(|_| {
+        self.check_cluster_id(&cluster_id).inspect_err(|_| {
             if to.is_some_and(|to| to != self.0.raft_id()) {
-                self.0.claim(&cluster_id);
+                self.0.on_foreign_ping(&cluster_id);
             }
         })?;
         let news = self.0.ping(from, at, news);
@@ -136,7 +136,7 @@ impl Service for AdminService {
         request: Request<wire::HandOverRequest>,
     ) -> Result<Response<wire::HandOverReply>, Status> {
         let wire::HandOverRequest { cluster_id, group_id, to } = request.into_inner();
-        self.check(&cluster_id)?;
+        self.check_cluster_id(&cluster_id)?;
         let work = self.0.hand_over(GroupId(group_id), to);
         let result = SendWrapper::new(work).await;
         let accepted = result.is_ok();
@@ -145,7 +145,7 @@ impl Service for AdminService {
     }
 }
 
-fn reply_of(result: Result<Bytes, ProposeError>) -> wire::ProposeReply {
+fn encode_propose_result(result: Result<Bytes, ProposeError>) -> wire::ProposeReply {
     use wire::propose_reply::Outcome;
     let (outcome, leader, reply) = match result {
         Ok(reply) => (Outcome::Committed, None, reply),
@@ -171,7 +171,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_answer_survives_the_wire() {
+    fn propose_results_round_trip() {
         let answers = [
             Ok(Bytes::from_static(b"done")),
             Err(ProposeError::NotAppended { leader: Some(7) }),
@@ -180,7 +180,7 @@ mod tests {
             Err(ProposeError::Refused(Bytes::from_static(b"no"))),
         ];
         for answer in answers {
-            assert_eq!(propose_result(reply_of(answer.clone())), answer);
+            assert_eq!(propose_result(encode_propose_result(answer.clone())), answer);
         }
     }
 }

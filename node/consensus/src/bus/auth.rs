@@ -63,9 +63,9 @@ impl Interceptor for Credentials {
 
 /// Server interceptor that rejects calls without the correct secret.
 #[derive(Clone)]
-pub(super) struct Gate(Option<Secret>);
+pub(super) struct Authenticator(Option<Secret>);
 
-impl Gate {
+impl Authenticator {
     pub(super) fn new(secret: Option<Secret>) -> Self {
         Self(secret)
     }
@@ -77,7 +77,7 @@ impl Gate {
     }
 }
 
-impl Interceptor for Gate {
+impl Interceptor for Authenticator {
     fn call(&mut self, request: Request<()>) -> Result<Request<()>, Status> {
         let Some(expected) = &self.0 else {
             return Err(Status::unauthenticated(
@@ -116,7 +116,7 @@ mod tests {
         ];
         for (ours, theirs, passes) in table {
             let request = Credentials::new(theirs.as_ref()).call(Request::new(())).unwrap();
-            let result = Gate::new(ours.clone()).call(request);
+            let result = Authenticator::new(ours.clone()).call(request);
             assert_eq!(result.is_ok(), passes, "{ours:?} {theirs:?}");
             if let Err(status) = result {
                 assert_eq!(status.code(), Code::Unauthenticated);

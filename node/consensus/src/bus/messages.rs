@@ -10,17 +10,17 @@ use send_wrapper::SendWrapper;
 use tokio::sync::watch;
 use tonic::{Request, Response, Status, Streaming};
 
-use super::raft::turned_true;
+use super::raft::wait_until_true;
 use crate::types::RaftId;
 
 /// The batches that a peer sends, in order. Ends when the connection closes.
-pub type Parcels = LocalBoxStream<'static, wire::Parcel>;
+pub type PublishStream = LocalBoxStream<'static, wire::Parcel>;
 
 /// Changes to the channels and patterns that a node subscribes to, in order.
-pub type Interests = LocalBoxStream<'static, wire::Interest>;
+pub type InterestStream = LocalBoxStream<'static, wire::Interest>;
 
 /// Handler for Pub/Sub streams from peers, implemented by the server. Runs on the node thread.
-pub trait Messages: 'static {
+pub trait PubSubHandler: 'static {
     /// The id of the cluster that this node belongs to.
     fn cluster_id(&self) -> String;
 
@@ -28,11 +28,11 @@ pub trait Messages: 'static {
 
     /// Accepts a stream from the node `from`. The returned stream is sent to that node while the
     /// connection lasts.
-    fn accept(&self, from: RaftId, parcels: Parcels) -> Interests;
+    fn accept(&self, from: RaftId, batches: PublishStream) -> InterestStream;
 }
 
 pub(super) struct Service {
-    pub(super) messages: SendWrapper<Rc<dyn Messages>>,
+    pub(super) messages: SendWrapper<Rc<dyn PubSubHandler>>,
     /// Becomes true when the bus shuts down.
     pub(super) closed: watch::Receiver<bool>,
 }
@@ -51,11 +51,11 @@ impl Serve for Service {
         let first = inbound.message().await?;
         let from = self.check(first.and_then(|first| first.introduction))?;
         // Any error ends the stream.
-        let parcels = inbound.take_while(|parcel| std::future::ready(parcel.is_ok()));
-        let parcels = parcels.filter_map(|parcel| std::future::ready(parcel.ok()));
-        let parcels = parcels.take_until(turned_true(self.closed.clone()));
-        let interests = self.messages.accept(from, parcels.boxed_local());
-        let interests = interests.take_until(turned_true(self.closed.clone()));
+        let batches = inbound.take_while(|batch| std::future::ready(batch.is_ok()));
+        let batches = batches.filter_map(|batch| std::future::ready(batch.ok()));
+        let batches = batches.take_until(wait_until_true(self.closed.clone()));
+        let interests = self.messages.accept(from, batches.boxed_local());
+        let interests = interests.take_until(wait_until_true(self.closed.clone()));
         Ok(Response::new(Box::pin(SendWrapper::new(interests.map(Ok)))))
     }
 }

@@ -10,23 +10,23 @@ use send_wrapper::SendWrapper;
 use tokio::sync::watch;
 use tonic::{Request, Response, Status, Streaming};
 
-use super::raft::turned_true;
+use super::raft::wait_until_true;
 
 /// The chunks that the source shard sends, in order. Ends when the connection closes.
-pub type Consignment = LocalBoxStream<'static, wire::Parcel>;
+pub type MigrationChunkStream = LocalBoxStream<'static, wire::Parcel>;
 
 /// The target shard's acknowledgments.
-pub type Receipts = LocalBoxStream<'static, wire::Receipt>;
+pub type ChunkAckStream = LocalBoxStream<'static, wire::Receipt>;
 
 /// Handler for incoming slot migrations, implemented by the server. Runs on the node thread.
-pub trait Arrivals: 'static {
+pub trait MigrationHandler: 'static {
     /// Accepts a stream from the leader of a source shard, after its cluster and target node have
     /// been checked. The returned stream is sent back while the connection lasts.
-    fn accept(&self, opening: wire::Opening, parcels: Consignment) -> Receipts;
+    fn accept(&self, opening: wire::Opening, chunks: MigrationChunkStream) -> ChunkAckStream;
 }
 
 pub(super) struct Service {
-    pub(super) arrivals: SendWrapper<Rc<dyn Arrivals>>,
+    pub(super) handler: SendWrapper<Rc<dyn MigrationHandler>>,
     pub(super) admin: SendWrapper<Rc<dyn super::Admin>>,
     /// Becomes true when the bus shuts down.
     pub(super) closed: watch::Receiver<bool>,
@@ -46,12 +46,12 @@ impl Serve for Service {
         let first = inbound.message().await?;
         let opening = self.check(first.and_then(|first| first.opening))?;
         // Any error ends the stream.
-        let parcels = inbound.take_while(|parcel| std::future::ready(parcel.is_ok()));
-        let parcels = parcels.filter_map(|parcel| std::future::ready(parcel.ok()));
-        let parcels = parcels.take_until(turned_true(self.closed.clone()));
-        let receipts = self.arrivals.accept(opening, parcels.boxed_local());
-        let receipts = receipts.take_until(turned_true(self.closed.clone()));
-        Ok(Response::new(Box::pin(SendWrapper::new(receipts.map(Ok)))))
+        let chunks = inbound.take_while(|chunk| std::future::ready(chunk.is_ok()));
+        let chunks = chunks.filter_map(|chunk| std::future::ready(chunk.ok()));
+        let chunks = chunks.take_until(wait_until_true(self.closed.clone()));
+        let acks = self.handler.accept(opening, chunks.boxed_local());
+        let acks = acks.take_until(wait_until_true(self.closed.clone()));
+        Ok(Response::new(Box::pin(SendWrapper::new(acks.map(Ok)))))
     }
 }
 

@@ -5,8 +5,8 @@ mod accept;
 mod admin;
 mod admission;
 mod auth;
-mod heard;
-mod incoming;
+mod leader_contact;
+mod snapshot_receiver;
 mod messages;
 mod migration;
 mod raft;
@@ -33,10 +33,10 @@ pub use self::admin::{Admin, Announcement, ProposeError};
 pub use self::admission::{Admission, UNAUTHENTICATED_MAX};
 pub(crate) use self::auth::Credentials;
 pub use self::auth::Secret;
-pub(crate) use self::heard::Heard;
-pub(crate) use self::incoming::Incoming;
-pub use self::messages::{Interests, Messages, Parcels};
-pub use self::migration::{Arrivals, Consignment, Receipts};
+pub(crate) use self::leader_contact::LeaderContact;
+pub(crate) use self::snapshot_receiver::SnapshotReceiver;
+pub use self::messages::{InterestStream, PubSubHandler, PublishStream};
+pub use self::migration::{MigrationHandler, MigrationChunkStream, ChunkAckStream};
 pub use self::registry::Registry;
 pub(crate) use self::registry::{Member, Registration};
 use crate::network::peers::{
@@ -57,9 +57,9 @@ pub struct Bus {
     /// Handles the RPCs other than replication.
     pub admin: Rc<dyn Admin>,
     /// Receives Pub/Sub messages from other nodes. If `None`, such streams are rejected.
-    pub messages: Option<Rc<dyn Messages>>,
+    pub messages: Option<Rc<dyn PubSubHandler>>,
     /// Receives slots that migrate to this node's shard. If `None`, such streams are rejected.
-    pub arrivals: Option<Rc<dyn Arrivals>>,
+    pub migrations: Option<Rc<dyn MigrationHandler>>,
     /// Supplies the TLS settings and timeouts, which are the same in both directions.
     pub peers: Peers,
     /// Limits unauthenticated connections. Shared by all listeners of the node.
@@ -77,7 +77,7 @@ impl Bus {
         shutdown: impl Future<Output = ()> + 'static,
     ) -> io::Result<()> {
         let (close, closed) = watch::channel(false);
-        let gate = auth::Gate::new(self.secret);
+        let gate = auth::Authenticator::new(self.secret);
         let connections = accept::connections::<T>(
             listener,
             self.peers.tls().clone(),
@@ -94,10 +94,10 @@ impl Bus {
             RaftServer::new(raft::RaftService { groups: self.groups, closed: closed.clone() })
                 .max_decoding_message_size(MESSAGE_BYTES_MAX)
                 .max_encoding_message_size(MESSAGE_BYTES_MAX);
-        let migration = self.arrivals.map(|arrivals| {
-            let (arrivals, admin) = (SendWrapper::new(arrivals), Rc::clone(&self.admin));
+        let migration = self.migrations.map(|migrations| {
+            let (migrations, admin) = (SendWrapper::new(migrations), Rc::clone(&self.admin));
             let admin = SendWrapper::new(admin);
-            let service = migration::Service { arrivals, admin, closed: closed.clone() };
+            let service = migration::Service { handler: migrations, admin, closed: closed.clone() };
             let server = MigrationServer::new(service).max_decoding_message_size(MESSAGE_BYTES_MAX);
             InterceptedService::new(server, gate.clone())
         });

@@ -21,11 +21,11 @@ use tonic::{Request, Response, Status, Streaming};
 
 use super::{Member, Registry};
 use crate::codec::{self, Malformed};
-use crate::network::{Snapshot, pieces, snapshot};
+use crate::network::{Snapshot, chunking, snapshot};
 use crate::types::{LogId, SnapshotMeta, TypeConfig, Vote, supersedes};
 
 /// Poll interval while waiting for a snapshot that a peer has requested.
-const LOOK: Duration = Duration::from_secs(1);
+const SNAPSHOT_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(super) struct RaftService {
     pub(super) groups: Registry,
@@ -50,18 +50,18 @@ impl Raft for RaftService {
         let first = inbound.message().await?;
         let mut first = first.ok_or_else(|| Status::invalid_argument("the append stream is empty"))?;
         let member = self.groups.find(first.route.take())?;
-        meet_leader(&member, codec::vote_from_wire(first.vote)?, first.view.take()).await?;
+        check_against_leader(&member, codec::vote_from_wire(first.vote)?, first.view.take()).await?;
         let messages = stream::once(async { Ok(first) }).chain(inbound);
         let Member { raft, scope, left, lease, clock, .. } = member.clone();
-        let requests = pieces::whole(messages).map(move |request| {
-            member.heard.note();
+        let requests = chunking::reassemble(messages).map(move |request| {
+            member.leader_contact.record();
             let request = decode_append(request?)?;
             member.integrity.observe_commit(request.vote, request.leader_commit);
             let entries = request.entries.iter().map(|entry| entry.log_id);
             check_history(&member, request.vote, request.prev_log_id.into_iter().chain(entries))?;
             Ok(request)
         });
-        let requests = requests.scan((), until_bad);
+        let requests = requests.scan((), until_error);
         let replies = async_stream::try_stream! {
             let results = scope.run(async { raft.stream_append(requests) }).await;
             for await result in results {
@@ -70,7 +70,7 @@ impl Raft for RaftService {
             }
         };
         let replies =
-            replies.take_until(turned_true(self.closed.clone())).take_until(turned_true(left));
+            replies.take_until(wait_until_true(self.closed.clone())).take_until(wait_until_true(left));
         Ok(Response::new(Box::pin(replies)))
     }
 
@@ -78,7 +78,7 @@ impl Raft for RaftService {
         &self,
         request: Request<wire::VoteRequest>,
     ) -> Result<Response<wire::VoteReply>, Status> {
-        let (member, request) = self.admit(request.into_inner())?;
+        let (member, request) = self.admit_vote_request(request.into_inner())?;
         let reply = member.scope.run(member.raft.vote(request)).await;
         Ok(Response::new(vote_reply(&reply.map_err(unavailable)?)))
     }
@@ -87,7 +87,7 @@ impl Raft for RaftService {
         &self,
         request: Request<wire::VoteRequest>,
     ) -> Result<Response<wire::VoteReply>, Status> {
-        let (member, request) = self.admit(request.into_inner())?;
+        let (member, request) = self.admit_vote_request(request.into_inner())?;
         let reply = member.scope.run(member.raft.pre_vote(request)).await;
         Ok(Response::new(vote_reply(&reply.map_err(unavailable)?)))
     }
@@ -98,7 +98,7 @@ impl Raft for RaftService {
     ) -> Result<Response<wire::SnapshotFound>, Status> {
         let mut header = request.into_inner();
         let member = self.groups.find(header.route.take())?;
-        let received = member.incoming.received(&header).await;
+        let received = member.snapshot_receiver.received(&header).await;
         Ok(Response::new(wire::SnapshotFound { received }))
     }
 
@@ -115,7 +115,7 @@ impl Raft for RaftService {
         };
         let member = self.groups.find(header.route.take())?;
         let vote = codec::vote_from_wire(header.vote)?;
-        meet_leader(&member, vote, header.view.take()).await?;
+        check_against_leader(&member, vote, header.view.take()).await?;
         let meta = SnapshotMeta {
             last_log_id: header.last.map(codec::log_id_from_wire),
             last_membership: codec::stored_membership_from_wire(
@@ -124,7 +124,7 @@ impl Raft for RaftService {
             )?,
         };
         check_history(&member, vote, meta.last_log_id.into_iter())?;
-        let snapshot = member.incoming.receive(&header, &mut inbound).await?;
+        let snapshot = member.snapshot_receiver.receive(&header, &mut inbound).await?;
         let snapshot = openraft::Snapshot { meta, snapshot };
         let install = member.raft.install_full_snapshot(vote, snapshot);
         let response = member.scope.run(install).await.map_err(|fatal| stopped(&fatal))?;
@@ -162,25 +162,25 @@ impl Raft for RaftService {
     ) -> Result<Response<Chunks>, Status> {
         let wire::SnapshotWanted { route, index } = request.into_inner();
         let member = self.groups.find(route.clone())?;
-        let found = member.scope.run(snapshot_of(&member, index)).await?;
+        let found = member.scope.run(snapshot_covering(&member, index)).await?;
         let header = snapshot::header(route.unwrap_or_default(), None, &found);
         let header = header.map_err(|error| Status::internal(error.to_string()))?;
-        let offload = member.incoming.images().offload();
+        let offload = member.snapshot_receiver.store().offload();
         let chunks = snapshot::chunks(header, found.snapshot, offload).map(Ok);
-        Ok(Response::new(Box::pin(chunks.take_until(turned_true(member.left)))))
+        Ok(Response::new(Box::pin(chunks.take_until(wait_until_true(member.left)))))
     }
 }
 
-async fn meet_leader(
+async fn check_against_leader(
     member: &Member,
     leader: Vote,
     view: Option<wire::LeaderView>,
 ) -> Result<(), Status> {
-    member.integrity.meet_leader(leader, view).await.map_err(unavailable)
+    member.integrity.check_against_leader(leader, view).await.map_err(unavailable)
 }
 
 fn refuse_if_recovering(member: &Member) -> Result<(), Status> {
-    if member.quarantine.is_recovering() {
+    if member.election_gate.is_recovering() {
         return Err(Status::unavailable("this node has lost state and has not caught up yet"));
     }
     Ok(())
@@ -203,17 +203,17 @@ fn check_history(
     };
     let found = applied.and_then(|own| entries.find(|entry| supersedes(*entry, own)));
     let Some(LogId { index, .. }) = found else { return Ok(()) };
-    let problem = io::Error::other(format!(
+    let error = io::Error::other(format!(
         "this node has writes that its shard has lost, at entry {index}: a quorum lost power \
          before syncing them; run `cluster-cli repair` to resync it from the other replicas"
     ));
-    Err(Status::data_loss(member.fault.raise("follow the leader", problem).to_string()))
+    Err(Status::data_loss(member.fault.raise("follow the leader", error).to_string()))
 }
 
 /// Returns this node's newest snapshot once it covers `index`, triggering a new one if necessary.
-async fn snapshot_of(member: &Member, index: u64) -> Result<Snapshot, Status> {
+async fn snapshot_covering(member: &Member, index: u64) -> Result<Snapshot, Status> {
     loop {
-        let newest = member.incoming.images().newest();
+        let newest = member.snapshot_receiver.store().newest();
         let newest = newest.map_err(|error| Status::internal(error.to_string()))?;
         if let Some((meta, snapshot)) = newest
             && meta.last_log_id.is_some_and(|last| last.index >= index)
@@ -221,7 +221,7 @@ async fn snapshot_of(member: &Member, index: u64) -> Result<Snapshot, Status> {
             return Ok(Snapshot { meta, snapshot });
         }
         let raft = &member.raft;
-        let arrival = raft.wait(Some(LOOK));
+        let arrival = raft.wait(Some(SNAPSHOT_POLL_INTERVAL));
         match arrival.applied_index_at_least(Some(index), "the index is applied").await {
             // A snapshot in progress may be too old. The next iteration then triggers another.
             Ok(_) => raft.trigger().snapshot().await.map_err(|fatal| stopped(&fatal))?,
@@ -234,7 +234,7 @@ async fn snapshot_of(member: &Member, index: u64) -> Result<Snapshot, Status> {
             metrics.snapshot.is_some_and(|snapshot| snapshot.index >= index)
         };
         // The next iteration checks the result.
-        let _ = raft.wait(Some(LOOK)).metrics(is_taken, "a snapshot").await;
+        let _ = raft.wait(Some(SNAPSHOT_POLL_INTERVAL)).metrics(is_taken, "a snapshot").await;
     }
 }
 
@@ -242,13 +242,13 @@ impl RaftService {
     /// Decodes a vote request, or rejects it while this node is recovering or quarantined. A
     /// restarted node must not vote until any lease that it granted has expired, except in a
     /// leadership transfer.
-    fn admit(
+    fn admit_vote_request(
         &self,
         request: wire::VoteRequest,
     ) -> Result<(Member, VoteRequest<TypeConfig>), Status> {
         let member = self.groups.find(request.route)?;
         refuse_if_recovering(&member)?;
-        if member.quarantine.is_in_force() && !request.leadership_transfer {
+        if member.election_gate.is_quarantined() && !request.leadership_transfer {
             return Err(Status::unavailable("this node has restarted and earlier leases may still be valid"));
         }
         let mut vote = VoteRequest::new(
@@ -280,7 +280,7 @@ fn decode_append(request: wire::AppendRequest) -> Result<AppendEntriesRequest<Ty
 }
 
 /// Ends the stream at the first invalid request. The leader gets no reply and opens a new stream.
-fn until_bad<T>(_: &mut (), request: Result<T, Status>) -> std::future::Ready<Option<T>> {
+fn until_error<T>(_: &mut (), request: Result<T, Status>) -> std::future::Ready<Option<T>> {
     std::future::ready(match request {
         Ok(request) => Some(request),
         Err(status) => {
@@ -305,7 +305,7 @@ fn encode_append(
     wire::AppendReply { result: Some(answer), lease_ms, unix_ms }
 }
 
-pub(super) async fn turned_true(mut flag: watch::Receiver<bool>) {
+pub(super) async fn wait_until_true(mut flag: watch::Receiver<bool>) {
     // A dropped sender counts as true.
     let _ = flag.wait_for(|is_true| *is_true).await;
 }

@@ -9,13 +9,13 @@ use quoris_proto::raft::Route;
 use tokio::sync::watch;
 use tonic::Status;
 
-use super::Heard;
-use super::incoming::Incoming;
+use super::LeaderContact;
+use super::snapshot_receiver::SnapshotReceiver;
 use crate::clock::NodeClock;
-use crate::fault::Fault;
+use crate::fault::GroupFault;
 use crate::integrity::Integrity;
-use crate::quarantine::Quarantine;
-use crate::runtime::Scope;
+use crate::election_gate::ElectionGate;
+use crate::runtime::RngScope;
 use crate::types::{GroupId, Raft, RaftId};
 
 /// The running groups of a node. Clones share the registry.
@@ -35,15 +35,15 @@ pub(crate) struct Member {
     pub(crate) cluster_id: String,
     pub(crate) me: RaftId,
     pub(crate) raft: Raft,
-    pub(crate) quarantine: Quarantine,
+    pub(crate) election_gate: ElectionGate,
     /// The lease that this node grants with each acknowledgement.
     pub(crate) lease: Duration,
     pub(crate) clock: NodeClock,
-    pub(crate) scope: Scope,
-    pub(crate) incoming: Incoming,
+    pub(crate) scope: RngScope,
+    pub(crate) snapshot_receiver: SnapshotReceiver,
     pub(crate) integrity: Arc<Integrity>,
-    pub(crate) heard: Heard,
-    pub(crate) fault: Fault,
+    pub(crate) leader_contact: LeaderContact,
+    pub(crate) fault: GroupFault,
     /// Becomes true when the group is unregistered.
     pub(crate) left: watch::Receiver<bool>,
 }
@@ -62,7 +62,7 @@ impl Registry {
     }
 
     /// Registers a group. Returns `None` if it is already registered.
-    pub(crate) fn enter(
+    pub(crate) fn register(
         &self,
         group: GroupId,
         member: impl FnOnce(watch::Receiver<bool>) -> Member,

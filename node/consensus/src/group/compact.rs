@@ -13,49 +13,49 @@ use openraft::async_runtime::watch::WatchReceiver as _;
 use quoris_storage::Archive;
 use tokio::sync::{mpsc, watch};
 
-use super::options::Store;
+use super::options::LogStore;
 use super::{GroupOptions, LogKind};
-use crate::archiving::{ArchiveBoard, Archiver};
-use crate::growth::Due;
+use crate::archiver::{ArchiveHandle, Archiver};
+use crate::log_size::CompactionTask;
 use crate::log::SegmentStore;
 use crate::types::{Raft, TypeConfig};
-use crate::world::World;
+use crate::env::GroupEnv;
 
 type Metrics = openraft::RaftMetrics<TypeConfig>;
 
 /// How long to wait for a purge after slow followers have been cut off.
-const CUT: Duration = Duration::from_secs(10);
+const PURGE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The index below which replication streams are aborted, so that the log can be purged. Cheap to
 /// clone.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Stragglers(watch::Sender<u64>);
+pub(crate) struct ReplicationCutoff(watch::Sender<u64>);
 
-impl Stragglers {
+impl ReplicationCutoff {
     /// Completes once `next_index` is below the cutoff, whether or not the follower still responds.
     /// Never completes for `None`.
-    pub(crate) async fn include(&self, wants: Option<u64>) {
-        let Some(next) = wants else { return std::future::pending().await };
+    pub(crate) async fn passed(&self, next_index: Option<u64>) {
+        let Some(next) = next_index else { return std::future::pending().await };
         // `self` keeps the sender alive.
         let _ = self.0.subscribe().wait_for(|before| next < *before).await;
     }
 
-    fn are_before(&self, next: u64) {
+    fn set(&self, next: u64) {
         self.0.send_replace(next);
     }
 }
 
 /// Holds back purges until the entries are archived.
-pub(super) struct Reserve {
+pub(super) struct ArchiveHold {
     pub(super) store: SegmentStore,
-    pub(super) board: ArchiveBoard,
+    pub(super) handle: ArchiveHandle,
     pub(super) bytes_max: u64,
 }
 
-impl Reserve {
+impl ArchiveHold {
     /// Limits a purge through `upto` to the archived entries, unless the backlog exceeds its limit.
-    fn spares(&self, upto: u64) -> Option<u64> {
-        let archived = self.board.now().last;
+    fn purge_limit(&self, upto: u64) -> Option<u64> {
+        let archived = self.handle.status().last;
         if archived >= Some(upto) {
             return Some(upto);
         }
@@ -68,46 +68,46 @@ impl Reserve {
 }
 
 /// Spawns the archiver, if an archive is configured.
-pub(super) fn archive(
+pub(super) fn start_archiver(
     options: &GroupOptions,
-    (raft, store): (&Raft, &Store),
-    world: &World,
-) -> Option<(Reserve, ArchiveBoard)> {
-    let (LogKind::Segments { log_dir, options: sizes, archive, .. }, Store::Segments(store)) =
+    (raft, store): (&Raft, &LogStore),
+    env: &GroupEnv,
+) -> Option<(ArchiveHold, ArchiveHandle)> {
+    let (LogKind::Segments { log_dir, options: sizes, archive, .. }, LogStore::Segments(store)) =
         (&options.log, store)
     else {
         return None;
     };
     let archive = archive.clone()?;
-    let board = ArchiveBoard::new(Archive::new(world.disk.clone(), &archive.dir, &options.group.0));
-    let reserve =
-        Reserve { store: store.clone(), board: board.clone(), bytes_max: archive.backlog_bytes };
+    let handle = ArchiveHandle::new(Archive::new(env.disk.clone(), &archive.dir, &options.group.0));
+    let hold =
+        ArchiveHold { store: store.clone(), handle: handle.clone(), bytes_max: archive.backlog_bytes };
     let archiver = Archiver {
         me: options.raft_id,
         raft: raft.clone(),
         store: store.clone(),
-        offload: world.offload,
+        offload: env.offload,
         log_dir: log_dir.clone(),
         segment_bytes: sizes.segment_bytes,
         options: archive,
-        board: board.clone(),
+        handle: handle.clone(),
     };
-    tokio::spawn(world.scope.run(archiver.run(world.scope.draw())));
-    Some((reserve, board))
+    tokio::spawn(env.scope.run(archiver.run(env.scope.next_seed())));
+    Some((hold, handle))
 }
 
 /// The compaction task of one group.
 pub(super) struct Compactor {
     pub(super) raft: Raft,
-    pub(super) reserve: Option<Reserve>,
-    pub(super) stragglers: Stragglers,
+    pub(super) archive_hold: Option<ArchiveHold>,
+    pub(super) cutoff: ReplicationCutoff,
 }
 
 impl Compactor {
     /// Runs until the state machine is dropped.
-    pub(super) async fn run(self, mut due: mpsc::Receiver<Due>) {
-        let (mut wanted, mut asked) = (None, None);
-        let mut archived = self.reserve.as_ref().map(|reserve| reserve.board.watch());
+    pub(super) async fn run(self, mut due: mpsc::Receiver<CompactionTask>) {
+        let (mut wanted, mut requested) = (None, None);
+        let mut archived = self.archive_hold.as_ref().map(|hold| hold.handle.watch());
         loop {
             let next = tokio::select! {
                 due = due.recv() => match due {
@@ -117,13 +117,13 @@ impl Compactor {
                 () = changed(&mut archived), if wanted.is_some() => None,
             };
             match next {
-                Some(Due::Snapshot) => {
+                Some(CompactionTask::Snapshot) => {
                     if self.raft.trigger().snapshot().await.is_err() {
                         return;
                     }
                     continue;
                 }
-                Some(Due::Purge { upto, snapshot }) => {
+                Some(CompactionTask::Purge { upto, snapshot }) => {
                     let is_known = |metrics: &Metrics| {
                         metrics.snapshot.is_some_and(|known| known.index >= snapshot)
                     };
@@ -132,39 +132,39 @@ impl Compactor {
                         return;
                     }
                     wanted = wanted.max(Some(upto));
-                    self.leave_behind(asked).await;
+                    self.cut_off_slow_followers(requested).await;
                 }
                 None => {}
             }
             let Some(upto) = wanted else { continue };
-            let spared = self.reserve.as_ref().map_or(Some(upto), |reserve| reserve.spares(upto));
-            if spared == wanted {
+            let allowed = self.archive_hold.as_ref().map_or(Some(upto), |hold| hold.purge_limit(upto));
+            if allowed == wanted {
                 wanted = None;
             }
-            if let Some(upto) = spared.filter(|upto| asked < Some(*upto)) {
+            if let Some(upto) = allowed.filter(|upto| requested < Some(*upto)) {
                 if self.raft.trigger().purge_log(upto).await.is_err() {
                     return;
                 }
-                asked = Some(upto);
+                requested = Some(upto);
             }
         }
     }
 
     /// If the previously requested purge is still pending, aborts replication to the followers that
     /// block it.
-    async fn leave_behind(&self, asked: Option<u64>) {
-        let is_cut = |metrics: &Metrics| {
+    async fn cut_off_slow_followers(&self, requested: Option<u64>) {
+        let is_purged = |metrics: &Metrics| {
             metrics.state != ServerState::Leader
-                || metrics.purged.map(|purged| purged.index) >= asked
+                || metrics.purged.map(|purged| purged.index) >= requested
         };
-        let Some(upto) = asked.filter(|_| !is_cut(&self.raft.metrics().borrow_watched())) else {
+        let Some(upto) = requested.filter(|_| !is_purged(&self.raft.metrics().borrow_watched())) else {
             return;
         };
         tracing::warn!(purge_index = upto, "a slow follower blocks log purging; it will receive a snapshot");
-        self.stragglers.are_before(upto + 1);
+        self.cutoff.set(upto + 1);
         // After a timeout, the next purge tries again.
-        let _ = self.raft.wait(Some(CUT)).metrics(is_cut, "the log is purged").await;
-        self.stragglers.are_before(0);
+        let _ = self.raft.wait(Some(PURGE_TIMEOUT)).metrics(is_purged, "the log is purged").await;
+        self.cutoff.set(0);
     }
 }
 

@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use tokio::sync::watch;
 
-use super::status::{Role, Standing};
-use crate::log::Ballot;
-use crate::quarantine::Quarantine;
+use super::status::{Role, RaftState};
+use crate::log::VoteStore;
+use crate::election_gate::ElectionGate;
 use crate::types::{Raft, RaftId, Vote};
 
 /// Whether a node with this stored `vote` may have granted a lease to another node. A node without
@@ -25,31 +25,31 @@ pub(super) fn may_have_promised(
 
 /// Lifts the quarantine once `promised`, the longest lease that this node may have granted before it
 /// restarted, has expired.
-pub(super) async fn sit_out(raft: Raft, quarantine: Quarantine, promised: Duration) {
+pub(super) async fn release_after(raft: Raft, election_gate: ElectionGate, promised: Duration) {
     tokio::time::sleep(promised).await;
-    release(&raft, &quarantine);
+    release(&raft, &election_gate);
 }
 
 /// After a restart with a shorter timeout: once the leases granted under the previous one have expired,
 /// records the new one, so that the next restart does not wait for them again.
 pub(super) async fn shorten_promise(
-    ballot: Ballot,
+    vote_store: VoteStore,
     promised: Duration,
     timeout: Duration,
-    mut standing: watch::Receiver<Standing>,
+    mut raft_state: watch::Receiver<RaftState>,
 ) {
     tracing::info!(?promised, "the election timeout was shortened: earlier leases are still honored");
-    let stopped = standing.wait_for(|now| now.role == Role::Stopped);
+    let stopped = raft_state.wait_for(|now| now.role == Role::Stopped);
     if tokio::time::timeout(promised, stopped).await.is_err() {
         // A failure stops the group, which reports it.
-        let _ = ballot.save_promise(timeout).await;
+        let _ = vote_store.save_promise(timeout).await;
     }
 }
 
 /// Lets the node campaign and vote.
-pub(super) fn release(raft: &Raft, quarantine: &Quarantine) {
-    quarantine.lift();
-    raft.runtime_config().elect(quarantine.may_campaign());
+pub(super) fn release(raft: &Raft, election_gate: &ElectionGate) {
+    election_gate.lift_quarantine();
+    raft.runtime_config().elect(election_gate.may_campaign());
 }
 
 #[cfg(test)]
@@ -57,7 +57,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_who_cannot_have_promised_is_exempt() {
+    fn quarantine_is_skipped_only_without_possible_lease() {
         let table = [
             (None, vec![], false),
             (None, vec![1, 2, 3], false),

@@ -6,7 +6,7 @@
 use tokio::sync::watch;
 use tokio::time::sleep;
 
-use super::status::{Role, Standing};
+use super::status::{Role, RaftState};
 use crate::lease::Lease;
 use crate::timing::Timing;
 use crate::types::Raft;
@@ -16,22 +16,22 @@ pub(super) async fn run(
     raft: Raft,
     lease: Lease,
     timing: Timing,
-    mut standing: watch::Receiver<Standing>,
+    mut state: watch::Receiver<RaftState>,
 ) {
     loop {
         let shortest = {
-            let standing = standing.borrow_and_update();
-            if standing.role == Role::Stopped {
+            let state = state.borrow_and_update();
+            if state.role == Role::Stopped {
                 return;
             }
-            lease.shortest_timeout(&standing.voters)
+            lease.shortest_timeout(&state.voters)
         };
         let shorter =
             shortest.filter(|timeout| timeout.as_millis() < timing.election_max.as_millis());
         let interval = shorter.map(|timeout| Timing::for_timeout(timeout).heartbeat);
         tokio::select! {
             biased;
-            changed = standing.changed() => if changed.is_err() { return },
+            changed = state.changed() => if changed.is_err() { return },
             () = lease.timeout_changed() => {}
             () = sleep(interval.unwrap_or_default()), if interval.is_some() => {
                 if raft.trigger().heartbeat().await.is_err() {

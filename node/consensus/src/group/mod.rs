@@ -1,19 +1,19 @@
 //! [`GroupHandle`], the server's interface to one Raft group.
 
-mod beats;
+mod stall_heartbeats;
 pub(crate) mod compact;
-mod copy;
+mod export;
 mod election;
-mod found;
-mod handover;
+mod bootstrap;
+mod transfer;
 mod heartbeats;
-mod members;
+mod membership;
 mod options;
 mod probe;
 mod proposer;
 mod rebuild;
 mod status;
-mod vigil;
+mod leader_probe;
 
 use std::collections::BTreeSet;
 use std::io;
@@ -29,23 +29,23 @@ use thiserror::Error;
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 
-pub use self::copy::CopyWriter;
-pub use self::members::{Step, Wanted};
-pub(crate) use self::options::Store;
+pub use self::export::ExportWriter;
+pub use self::membership::{MembershipStep, DesiredMembership};
+pub(crate) use self::options::LogStore;
 pub use self::options::{GroupOptions, LogKind};
-pub use self::status::{GroupStatus, Role, Standing};
-use crate::archiving::{ArchiveBoard, Archiving};
-use crate::bus::{Heard, Registration};
+pub use self::status::{GroupStatus, Role, RaftState};
+use crate::archiver::{ArchiveHandle, ArchiveStatus};
+use crate::bus::{LeaderContact, Registration};
 use crate::clock::{ClockSkew, FollowerClocks, NodeClock};
 use crate::integrity::{Integrity, IntegrityEvent};
 use crate::lease::Lease;
-use crate::quarantine::Quarantine;
-use crate::runtime::Scope;
-use crate::saving::{Saving, SavingBoard};
+use crate::election_gate::ElectionGate;
+use crate::runtime::RngScope;
+use crate::snapshot_status::{SnapshotStatus, SnapshotTracker};
 use crate::timing::{Durability, Timing};
 use crate::types::{GroupId, Proposal, Raft, RaftId, TypeConfig};
-use crate::way::Way;
-use crate::world::{Offload, Syncers};
+use crate::timeline::EntryTimeline;
+use crate::env::{Offload, SyncerFactory};
 
 /// This node does not lead the group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
@@ -94,27 +94,27 @@ struct Inner {
     me: RaftId,
     timing: Timing,
     raft: Raft,
-    store: Store,
-    syncers: Syncers,
+    store: LogStore,
+    syncers: SyncerFactory,
     offload: Offload,
     lease: Lease,
     clock: NodeClock,
     follower_clocks: FollowerClocks,
-    scope: Scope,
-    beats: beats::Beats,
-    quarantine: Quarantine,
+    scope: RngScope,
+    stall_heartbeats: stall_heartbeats::StallHeartbeats,
+    election_gate: ElectionGate,
     integrity: Arc<Integrity>,
-    proposals: mpsc::UnboundedSender<proposer::Ordered>,
-    standing: watch::Receiver<Standing>,
-    heard: Heard,
-    handover: handover::Handover,
-    saving: SavingBoard,
-    sizes: watch::Sender<crate::Sizes>,
-    archiving: Option<ArchiveBoard>,
+    proposals: mpsc::UnboundedSender<proposer::QueuedProposal>,
+    raft_state: watch::Receiver<RaftState>,
+    leader_contact: LeaderContact,
+    transfer: transfer::LeaderTransfer,
+    snapshot_tracker: SnapshotTracker,
+    compaction_limits: watch::Sender<crate::CompactionLimits>,
+    archive: Option<ArchiveHandle>,
     registration: Mutex<Option<Registration>>,
-    fetching: rebuild::Fetching,
+    fetcher: rebuild::SnapshotFetcher,
     /// Disk and directory for snapshots that are exported for a full resync.
-    copies: Option<(Arc<dyn Disk>, PathBuf)>,
+    export_dir: Option<(Arc<dyn Disk>, PathBuf)>,
 }
 
 impl GroupHandle {
@@ -128,9 +128,9 @@ impl GroupHandle {
     /// [`StateMachine::apply`](crate::StateMachine::apply) or as an [`Outcome`](crate::Outcome).
     pub fn propose(&self, proposal: Proposal) {
         let (term, at) = (self.0.lease.led_term(), Instant::now());
-        let ordered = proposer::Ordered { term, at, proposal };
+        let queued = proposer::QueuedProposal { term, at, proposal };
         // The proposer task lives as long as this handle.
-        let _ = self.0.proposals.send(ordered);
+        let _ = self.0.proposals.send(queued);
     }
 
     /// Whether this node considers itself the leader. It may already have been deposed, so reads
@@ -140,18 +140,18 @@ impl GroupHandle {
     }
 
     pub fn has_other_voters(&self) -> bool {
-        self.0.standing.borrow().voters.iter().any(|voter| *voter != self.0.me)
+        self.0.raft_state.borrow().voters.iter().any(|voter| *voter != self.0.me)
     }
 
     /// Whether this node is a voter and is not recovering from lost state.
-    pub fn votes(&self) -> bool {
-        !self.is_recovering() && self.0.standing.borrow().voters.contains(&self.0.me)
+    pub fn is_voter(&self) -> bool {
+        !self.is_recovering() && self.0.raft_state.borrow().voters.contains(&self.0.me)
     }
 
     /// Whether this node has lost state and not caught up yet. It then neither votes nor campaigns,
     /// and its state must not be served.
     pub fn is_recovering(&self) -> bool {
-        self.0.quarantine.is_recovering()
+        self.0.election_gate.is_recovering()
     }
 
     /// All losses and recoveries since the group started; the list only grows.
@@ -161,26 +161,26 @@ impl GroupHandle {
 
     /// Whether the group counts `node` among its members, as far as this node knows.
     pub fn has_member(&self, node: RaftId) -> bool {
-        let standing = self.0.standing.borrow();
-        standing.voters.contains(&node) || standing.learners.contains(&node)
+        let state = self.0.raft_state.borrow();
+        state.voters.contains(&node) || state.learners.contains(&node)
     }
 
     /// Whether this node knows a membership of the group.
     pub fn has_members(&self) -> bool {
-        !self.0.standing.borrow().voters.is_empty()
+        !self.0.raft_state.borrow().voters.is_empty()
     }
 
     /// Disables or re-enables campaigning. The node still votes, and a leader stays leader until it
     /// is replaced.
-    pub fn stand_back(&self, does: bool) {
-        self.0.quarantine.stand_back(does);
-        self.0.raft.runtime_config().elect(self.0.quarantine.may_campaign());
+    pub fn set_campaign_disabled(&self, disabled: bool) {
+        self.0.election_gate.set_campaign_disabled(disabled);
+        self.0.raft.runtime_config().elect(self.0.election_gate.may_campaign());
     }
 
     /// Starts an election now, if this node may campaign. Voters reject it while the leader's lease
     /// is valid.
     pub async fn campaign(&self) {
-        if self.0.quarantine.may_campaign() {
+        if self.0.election_gate.may_campaign() {
             // A stopped group reports the error in its `RaftState`.
             let _ = self.0.scope.run(self.0.raft.trigger().elect(true)).await;
         }
@@ -188,12 +188,12 @@ impl GroupHandle {
 
     /// The leader known to this node, if any.
     pub fn leader(&self) -> Option<RaftId> {
-        self.0.standing.borrow().leader
+        self.0.raft_state.borrow().leader
     }
 
     /// The newest term that this node knows of.
     pub fn term(&self) -> u64 {
-        self.0.standing.borrow().term
+        self.0.raft_state.borrow().term
     }
 
     /// Whether the lease is valid, so that requests that arrived before this call may be answered from
@@ -222,8 +222,8 @@ impl GroupHandle {
     /// Changes for how long the node thread may be busy before this node stops sending heartbeats. It
     /// applies to all groups of the node.
     pub fn set_stall_timeout(&self, timeout: std::time::Duration) {
-        if let Some(pulse) = &self.0.beats.pulse {
-            pulse.set_stall_max(timeout);
+        if let Some(watchdog) = &self.0.stall_heartbeats.watchdog {
+            watchdog.set_stall_max(timeout);
         }
     }
 
@@ -241,17 +241,17 @@ impl GroupHandle {
 
     /// Returns the current Raft state and log positions.
     pub fn status(&self) -> GroupStatus {
-        GroupStatus::of(&self.0.raft, self.0.standing.borrow().clone())
+        GroupStatus::of(&self.0.raft, self.0.raft_state.borrow().clone())
     }
 
     /// When this node last received a request from a leader, if it has since startup.
-    pub fn heard_leader(&self) -> Option<Instant> {
-        self.0.heard.last()
+    pub fn last_leader_contact(&self) -> Option<Instant> {
+        self.0.leader_contact.last()
     }
 
     /// Subscribes to changes of role, leader, term, membership and fault.
-    pub fn watch(&self) -> watch::Receiver<Standing> {
-        self.0.standing.clone()
+    pub fn watch(&self) -> watch::Receiver<RaftState> {
+        self.0.raft_state.clone()
     }
 
     /// Bootstraps the group with its initial membership. Must be called on only one member.
@@ -274,7 +274,7 @@ impl GroupHandle {
     /// progress.
     pub async fn add_learner(&self, node: RaftId) -> Result<(), GroupError> {
         let change = self.0.raft.add_learner(node, EmptyNode::new(), false);
-        self.changed(self.0.scope.run(change).await)
+        self.map_change_result(self.0.scope.run(change).await)
     }
 
     /// Replaces the set of voters with `voters`, which must all be members. Former voters become
@@ -288,7 +288,7 @@ impl GroupHandle {
         keep_learners: bool,
     ) -> Result<(), GroupError> {
         let change = self.0.raft.change_membership(voters, keep_learners);
-        self.changed(self.0.scope.run(change).await)
+        self.map_change_result(self.0.scope.run(change).await)
     }
 
     /// Starts a snapshot unless one is in progress, after which the log is compacted. A failed
@@ -297,35 +297,35 @@ impl GroupHandle {
     /// # Errors
     /// [`GroupError::Stopped`].
     pub async fn trigger_snapshot(&self) -> Result<(), GroupError> {
-        self.0.saving.hurry();
+        self.0.snapshot_tracker.retry_now();
         self.0.scope.run(self.0.raft.trigger().snapshot()).await.map_err(stopped)
     }
 
-    pub fn saving(&self) -> Saving {
-        self.0.saving.now()
+    pub fn snapshot_status(&self) -> SnapshotStatus {
+        self.0.snapshot_tracker.status()
     }
 
     /// Returns the record of when entries were written, synced and replicated.
-    pub fn way(&self) -> Way {
-        self.0.store.way()
+    pub fn timeline(&self) -> EntryTimeline {
+        self.0.store.timeline()
     }
 
     /// Returns `None` if archiving is not configured.
-    pub fn archiving(&self) -> Option<Archiving> {
-        self.0.archiving.as_ref().map(ArchiveBoard::now)
+    pub fn archive_status(&self) -> Option<ArchiveStatus> {
+        self.0.archive.as_ref().map(ArchiveHandle::status)
     }
 
     /// Changes the snapshot threshold and the log retention. The retention applies from the next
     /// snapshot on.
-    pub fn set_log_sizes(&self, sizes: crate::Sizes) {
-        self.0.sizes.send_replace(sizes);
+    pub fn set_compaction_limits(&self, limits: crate::CompactionLimits) {
+        self.0.compaction_limits.send_replace(limits);
     }
 
     /// Archives all applied entries without waiting for a full segment. Returns when that is done
     /// or has failed; see [`GroupHandle::archive_status`].
     pub async fn flush_archive(&self) {
-        if let Some(board) = &self.0.archiving {
-            board.flush(self.status().applied.map(|applied| applied.index)).await;
+        if let Some(archive) = &self.0.archive {
+            archive.flush(self.status().applied.map(|applied| applied.index)).await;
         }
     }
 
@@ -334,8 +334,8 @@ impl GroupHandle {
     /// # Errors
     /// The I/O error of the archive.
     pub async fn write_watermarks(&self, watermarks: quoris_storage::Watermarks) -> io::Result<()> {
-        let Some(board) = &self.0.archiving else { return Ok(()) };
-        board.write_watermarks(self.0.offload, self.0.me, watermarks).await
+        let Some(archive) = &self.0.archive else { return Ok(()) };
+        archive.write_watermarks(self.0.offload, self.0.me, watermarks).await
     }
 
     /// Changes the durability level, starting with the next entry. The topology group's entries are
@@ -344,7 +344,7 @@ impl GroupHandle {
     /// # Errors
     /// If the operating system cannot start the thread that syncs.
     pub fn set_durability(&self, durability: Durability) -> io::Result<()> {
-        if let Store::Segments(store) = &self.0.store {
+        if let LogStore::Segments(store) = &self.0.store {
             store.set_syncer((self.0.syncers)(durability)?);
         }
         Ok(())
@@ -357,8 +357,8 @@ impl GroupHandle {
     /// Returns the I/O error if the sync fails.
     pub async fn sync(&self) -> io::Result<()> {
         match &self.0.store {
-            Store::Segments(store) => store.sync().await,
-            Store::Meta(_) => Ok(()),
+            LogStore::Segments(store) => store.sync().await,
+            LogStore::Meta(_) => Ok(()),
         }
     }
 
@@ -366,8 +366,8 @@ impl GroupHandle {
     /// entries.
     pub fn log_memory_bytes(&self) -> usize {
         match &self.0.store {
-            Store::Segments(store) => store.cached_bytes(),
-            Store::Meta(_) => 0,
+            LogStore::Segments(store) => store.cached_bytes(),
+            LogStore::Meta(_) => 0,
         }
     }
 
@@ -381,7 +381,7 @@ impl GroupHandle {
     /// unknown.
     pub async fn shutdown(&self) {
         self.0.lease.poison();
-        self.0.beats.leave();
+        self.0.stall_heartbeats.unregister();
         let registration = self.0.registration.lock().expect("no panic while held").take();
         drop(registration);
         // The only error is that the core panicked, which it has reported.
@@ -405,7 +405,7 @@ impl GroupHandle {
         }
     }
 
-    fn changed(
+    fn map_change_result(
         &self,
         result: Result<
             ClientWriteResponse<TypeConfig>,

@@ -12,33 +12,33 @@ use openraft::{Config, SnapshotPolicy};
 use quoris_storage::{Disk, GroupWatermark, Log, LogOptions, LostWrites, Snapshots};
 use tokio::sync::{mpsc, watch};
 
-use super::beats::Beats;
-use super::compact::{Compactor, Stragglers, archive};
-use super::handover::Handover;
+use super::stall_heartbeats::StallHeartbeats;
+use super::compact::{Compactor, ReplicationCutoff, start_archiver};
+use super::transfer::LeaderTransfer;
 use super::proposer::Proposer;
-use super::rebuild::Fetching;
-use super::status::{self, Standing};
-use super::vigil::Vigil;
+use super::rebuild::SnapshotFetcher;
+use super::status::{self, RaftState};
+use super::leader_probe::LeaderProbe;
 use super::{GroupError, GroupHandle, Inner, election, heartbeats};
-use crate::archiving::ArchiveOptions;
-use crate::audience::Audience;
-use crate::bus::{Heard, Incoming, Member};
+use crate::archiver::ArchiveOptions;
+use crate::cache_retention::LogCacheRetention;
+use crate::bus::{LeaderContact, SnapshotReceiver, Member};
 use crate::clock::FollowerClocks;
-use crate::fault::Fault;
-use crate::growth::{Growth, Sizes};
-use crate::image::ImageStore;
+use crate::fault::GroupFault;
+use crate::log_size::{LogSizeTracker, CompactionLimits};
+use crate::snapshot_store::SnapshotStore;
 use crate::integrity::{self, Integrity, ViewSource, check_at_startup};
 use crate::lease::Lease;
-use crate::log::{Ballot, MetaStore, Records, SegmentStore};
-use crate::machine::Machine;
+use crate::log::{VoteStore, MetaLogStore, AsyncMeta, SegmentStore};
+use crate::machine::StateMachine;
 use crate::network::{AckRecorder, NetworkFactory};
-use crate::outcome::{CommittedTags, Outcomes};
-use crate::quarantine::Quarantine;
-use crate::state_machine::{Setup, StateMachine, snapshot_backoff};
+use crate::outcome::{CommittedTags, OutcomeCallback};
+use crate::election_gate::ElectionGate;
+use crate::machine_adapter::{RestoreError, MachineAdapter, snapshot_backoff};
 use crate::timing::{Durability, Timing};
 use crate::types::{GroupId, Raft, RaftId, TypeConfig, supersedes};
-use crate::way::Way;
-use crate::world::World;
+use crate::timeline::EntryTimeline;
+use crate::env::GroupEnv;
 
 /// Configuration of a group on this node.
 #[derive(Clone, Debug)]
@@ -53,7 +53,7 @@ pub struct GroupOptions {
     pub durability: Durability,
     pub log: LogKind,
     /// Snapshot threshold and log retention.
-    pub sizes: Sizes,
+    pub compaction: CompactionLimits,
     /// The node's data directory, for the watermark and for discarded entries.
     pub data_dir: PathBuf,
     /// Whether other nodes keep the group's log. If not, the group refuses to start after losing state.
@@ -89,20 +89,20 @@ pub enum LogKind {
 
 impl LogKind {
     /// Disk and directory for exported snapshots.
-    fn copies(&self, world: &World) -> Option<(Arc<dyn Disk>, PathBuf)> {
+    fn export_dir(&self, env: &GroupEnv) -> Option<(Arc<dyn Disk>, PathBuf)> {
         let Self::Segments { snapshot_dir, .. } = self else { return None };
-        Some((world.disk.clone(), snapshot_dir.with_file_name("copies")))
+        Some((env.disk.clone(), snapshot_dir.with_file_name("copies")))
     }
 }
 
 /// A group's log store.
 #[derive(Clone)]
-pub(crate) enum Store {
+pub(crate) enum LogStore {
     Segments(SegmentStore),
-    Meta(MetaStore),
+    Meta(MetaLogStore),
 }
 
-impl Store {
+impl LogStore {
     /// The last purged index. Always `None` for the metadata store.
     fn purged(&self) -> Option<u64> {
         match self {
@@ -112,10 +112,10 @@ impl Store {
     }
 
     /// The entry timeline. Nothing is recorded for the metadata store.
-    pub(super) fn way(&self) -> Way {
+    pub(super) fn timeline(&self) -> EntryTimeline {
         match self {
-            Self::Segments(store) => store.way(),
-            Self::Meta(_) => Way::default(),
+            Self::Segments(store) => store.timeline(),
+            Self::Meta(_) => EntryTimeline::default(),
         }
     }
 
@@ -131,18 +131,18 @@ impl Store {
 /// The storage components of a group, which are opened first.
 struct Parts {
     lease: Lease,
-    fault: Fault,
-    ballot: Ballot,
-    store: Store,
-    images: ImageStore,
-    audience: Audience,
+    fault: GroupFault,
+    vote_store: VoteStore,
+    store: LogStore,
+    snapshot_store: SnapshotStore,
+    cache_retention: LogCacheRetention,
 }
 
-impl From<Setup> for GroupError {
-    fn from(problem: Setup) -> Self {
+impl From<RestoreError> for GroupError {
+    fn from(problem: RestoreError) -> Self {
         match problem {
-            Setup::Failed(error) => storage("read the snapshots")(error),
-            Setup::Gap(missing) => GroupError::Gap(missing),
+            RestoreError::Failed(error) => storage("read the snapshots")(error),
+            RestoreError::Gap(missing) => GroupError::Gap(missing),
         }
     }
 }
@@ -156,200 +156,200 @@ impl GroupHandle {
     /// [`GroupError::LostState`] if it is incomplete. [`GroupError::Refused`] if the machine is not
     /// empty or the group is already running on this node.
     #[expect(clippy::too_many_lines, reason = "it only connects the parts of a group")]
-    pub async fn start<M: Machine>(
+    pub async fn start<M: StateMachine>(
         options: GroupOptions,
         machine: Rc<RefCell<M>>,
-        outcomes: Outcomes,
-        world: &World,
+        outcomes: OutcomeCallback,
+        env: &GroupEnv,
     ) -> Result<Self, GroupError> {
         if machine.borrow().applied().is_some() {
             return Err(GroupError::Refused("a group starts with an empty machine".to_owned()));
         }
-        let parts = open(&options, world).await?;
+        let parts = open(&options, env).await?;
         let timeout = options.timing.election_max;
-        let longest_lease = parts.ballot.extend_promise(timeout).await;
+        let longest_lease = parts.vote_store.extend_promise(timeout).await;
         let longest_lease = longest_lease.map_err(storage("record the lease duration"))?;
         let tags = CommittedTags::default();
-        let Parts { lease, fault, store, images, audience, ballot } = parts;
-        let (tell, due) = mpsc::channel(DUE_MAX);
-        let sizes = watch::Sender::new(options.sizes);
-        let growth = Growth::new(options.raft_id, sizes.subscribe(), tell);
-        let mut sm = StateMachine::new(
+        let Parts { lease, fault, store, snapshot_store: images, cache_retention: audience, vote_store: ballot } = parts;
+        let (task_sender, tasks) = mpsc::channel(COMPACTION_TASKS_MAX);
+        let sizes = watch::Sender::new(options.compaction);
+        let log_size = LogSizeTracker::new(options.raft_id, sizes.subscribe(), task_sender);
+        let mut sm = MachineAdapter::new(
             machine,
             tags.clone(),
-            growth,
+            log_size,
             images.clone(),
             audience,
             fault.clone(),
-            snapshot_backoff(world.scope.draw()),
+            snapshot_backoff(env.scope.next_seed()),
         );
         sm.recover(store.purged(), |index| store.bytes_after(index)).await?;
-        let startup = check_at_startup(&options, (&store, sm.applied()), (&*world.meta, &ballot));
+        let startup = check_at_startup(&options, (&store, sm.applied()), (&*env.meta, &ballot));
         let startup = startup.await?;
         let vote = ballot.read().map_err(storage("read the vote"))?;
-        let saving = sm.saving();
-        let stragglers = Stragglers::default();
+        let snapshot_tracker = sm.snapshot_tracker();
+        let cutoff = ReplicationCutoff::default();
         let follower_clocks = FollowerClocks::default();
         let acks = AckRecorder {
             lease: lease.clone(),
             timing: options.timing,
-            clock: world.clock.clone(),
+            clock: env.clock.clone(),
             follower_clocks: follower_clocks.clone(),
         };
-        let started = run(&options, world, (acks, &stragglers), &store, sm);
-        let (raft, voters) = world.scope.run(started).await?;
+        let started = start_raft(&options, env, (acks, &cutoff), &store, sm);
+        let (raft, voters) = env.scope.run(started).await?;
 
         let promised = election::may_have_promised(options.raft_id, vote.as_ref(), &voters);
-        let quarantine = Quarantine::new(promised);
-        quarantine.set_recovering(startup.loss.is_some());
+        let election_gate = ElectionGate::new(promised);
+        election_gate.set_recovering(startup.loss.is_some());
         let integrity = Arc::new(Integrity {
             group: options.group.clone(),
             raft: raft.clone(),
             store: store.clone(),
-            images: images.clone(),
-            meta: world.meta.clone(),
+            snapshots: images.clone(),
+            meta: env.meta.clone(),
             watermark: ballot.watermark().clone(),
-            lost_writes: LostWrites::new(world.disk.clone(), &options.data_dir),
-            quarantine: quarantine.clone(),
+            lost_writes: LostWrites::new(env.disk.clone(), &options.data_dir),
+            election_gate: election_gate.clone(),
             fault: fault.clone(),
-            offload: world.offload,
+            offload: env.offload,
             state: integrity::State::new(startup),
         });
-        let heard = Heard::default();
-        let fetching = Fetching {
+        let leader_contact = LeaderContact::default();
+        let fetcher = SnapshotFetcher {
             cluster_id: options.cluster_id.clone(),
-            peers: world.peers.clone(),
-            incoming: Incoming::new(images),
+            peers: env.peers.clone(),
+            receiver: SnapshotReceiver::new(images),
         };
-        let registration = world.registry.enter(options.group.clone(), |left| Member {
+        let registration = env.registry.register(options.group.clone(), |left| Member {
             cluster_id: options.cluster_id.clone(),
             me: options.raft_id,
             raft: raft.clone(),
-            quarantine: quarantine.clone(),
+            election_gate: election_gate.clone(),
             lease: timeout,
-            clock: world.clock.clone(),
-            scope: world.scope.clone(),
-            incoming: fetching.incoming.clone(),
+            clock: env.clock.clone(),
+            scope: env.scope.clone(),
+            snapshot_receiver: fetcher.receiver.clone(),
             integrity: Arc::clone(&integrity),
-            heard: heard.clone(),
+            leader_contact: leader_contact.clone(),
             fault: fault.clone(),
             left,
         });
         let Some(registration) = registration else {
-            let _ = world.scope.run(raft.shutdown()).await;
+            let _ = env.scope.run(raft.shutdown()).await;
             return Err(GroupError::Refused(format!("group {} is already running on this node", options.group)));
         };
-        if let Some(pulse) = &world.pulse {
-            pulse.enter(&options.group, raft.clone(), quarantine.clone());
+        if let Some(watchdog) = &env.watchdog {
+            watchdog.register(&options.group, raft.clone(), election_gate.clone());
         }
         if promised {
-            let sit_out = election::sit_out(raft.clone(), quarantine.clone(), longest_lease);
-            tokio::spawn(world.scope.run(sit_out));
+            let release = election::release_after(raft.clone(), election_gate.clone(), longest_lease);
+            tokio::spawn(env.scope.run(release));
         } else {
-            election::release(&raft, &quarantine);
+            election::release(&raft, &election_gate);
         }
 
-        let (reserve, board) = archive(&options, (&raft, &store), world).unzip();
-        let compactor = Compactor { raft: raft.clone(), reserve, stragglers };
-        tokio::spawn(world.scope.run(compactor.run(due)));
-        let (standing, watched) = watch::channel(Standing::of(&raft, &lease, None));
-        let beats = Beats {
-            pulse: world.pulse.clone(),
+        let (archive_hold, archive_handle) = start_archiver(&options, (&raft, &store), env).unzip();
+        let compactor = Compactor { raft: raft.clone(), archive_hold, cutoff };
+        tokio::spawn(env.scope.run(compactor.run(tasks)));
+        let (state_sender, raft_state) = watch::channel(RaftState::of(&raft, &lease, None));
+        let stall_heartbeats = StallHeartbeats {
+            watchdog: env.watchdog.clone(),
             group: options.group.clone(),
             cluster_id: options.cluster_id.clone(),
             me: options.raft_id,
         };
-        let follow = status::follow(raft.clone(), lease.clone(), fault, beats.clone(), standing);
-        tokio::spawn(world.scope.run(follow));
-        tokio::spawn(world.scope.run(Arc::clone(&integrity).run(watched.clone())));
-        let vigil = Vigil::new(&options, world, &raft, (&heard, &quarantine));
-        tokio::spawn(world.scope.run(vigil.keep(watched.clone())));
-        let extra = heartbeats::run(raft.clone(), lease.clone(), options.timing, watched.clone());
-        tokio::spawn(world.scope.run(extra));
+        let follow = status::publish_state(raft.clone(), lease.clone(), fault, stall_heartbeats.clone(), state_sender);
+        tokio::spawn(env.scope.run(follow));
+        tokio::spawn(env.scope.run(Arc::clone(&integrity).run(raft_state.clone())));
+        let leader_probe = LeaderProbe::new(&options, env, &raft, (&leader_contact, &election_gate));
+        tokio::spawn(env.scope.run(leader_probe.run(raft_state.clone())));
+        let extra = heartbeats::run(raft.clone(), lease.clone(), options.timing, raft_state.clone());
+        tokio::spawn(env.scope.run(extra));
         if longest_lease > timeout {
             tokio::spawn(election::shorten_promise(
                 ballot,
                 longest_lease,
                 timeout,
-                watched.clone(),
+                raft_state.clone(),
             ));
         }
         let (proposals, received) = mpsc::unbounded_channel();
         let proposer = Proposer::new(&options, &raft, tags, outcomes);
-        tokio::spawn(world.scope.run(proposer.run(received)));
+        tokio::spawn(env.scope.run(proposer.run(received)));
         Ok(Self(Arc::new(Inner {
-            copies: options.log.copies(world),
+            export_dir: options.log.export_dir(env),
             group: options.group,
             me: options.raft_id,
             timing: options.timing,
             raft,
             store,
-            syncers: world.syncers.clone(),
-            offload: world.offload,
+            syncers: env.syncers.clone(),
+            offload: env.offload,
             lease,
-            clock: world.clock.clone(),
+            clock: env.clock.clone(),
             follower_clocks,
-            scope: world.scope.clone(),
-            beats,
-            quarantine,
+            scope: env.scope.clone(),
+            stall_heartbeats,
+            election_gate,
             integrity,
             proposals,
-            standing: watched,
-            heard,
-            handover: Handover::default(),
-            saving,
-            sizes,
-            archiving: board,
+            raft_state,
+            leader_contact,
+            transfer: LeaderTransfer::default(),
+            snapshot_tracker,
+            compaction_limits: sizes,
+            archive: archive_handle,
             registration: Mutex::new(Some(registration)),
-            fetching,
+            fetcher,
         })))
     }
 }
 
-async fn open(options: &GroupOptions, world: &World) -> Result<Parts, GroupError> {
+async fn open(options: &GroupOptions, env: &GroupEnv) -> Result<Parts, GroupError> {
     let lease = Lease::new(options.raft_id);
-    let fault = Fault::new(lease.clone());
-    let audience = Audience::default();
+    let fault = GroupFault::new(lease.clone());
+    let cache_retention = LogCacheRetention::default();
     let group = &options.group;
-    let records = Records { meta: world.meta.clone(), offload: world.offload };
-    let watermark = GroupWatermark::open(&*world.disk, &options.watermark_path());
+    let records = AsyncMeta { meta: env.meta.clone(), offload: env.offload };
+    let watermark = GroupWatermark::open(&*env.disk, &options.watermark_path());
     let watermark = watermark.map_err(storage("open the watermark"))?;
-    let ballot = Ballot::new(records.clone(), group, lease.clone(), fault.clone(), watermark);
-    let (store, images) = match &options.log {
+    let vote_store = VoteStore::new(records.clone(), group, lease.clone(), fault.clone(), watermark);
+    let (store, snapshot_store) = match &options.log {
         LogKind::Segments { log_dir, snapshot_dir, options: sizes, .. } => {
-            let (disk, dir, sizes) = (world.disk.clone(), log_dir.clone(), *sizes);
+            let (disk, dir, sizes) = (env.disk.clone(), log_dir.clone(), *sizes);
             // Opening scans the whole log, so it is offloaded.
-            let log = world.offload.run(move || Log::open(disk, &dir, sizes)).await;
+            let log = env.offload.run(move || Log::open(disk, &dir, sizes)).await;
             let log = log.map_err(storage("open the log"))?.map_err(storage("open the log"))?;
             let syncer =
-                (world.syncers)(options.durability).map_err(storage("start the log thread"))?;
-            let snapshots = Snapshots::open(world.disk.clone(), snapshot_dir, &group.0)
+                (env.syncers)(options.durability).map_err(storage("start the log thread"))?;
+            let snapshots = Snapshots::open(env.disk.clone(), snapshot_dir, &group.0)
                 .map_err(storage("open the snapshots"))?;
-            let threads = (syncer, world.offload);
+            let threads = (syncer, env.offload);
             let store =
-                SegmentStore::new(log, threads, ballot.clone(), audience.clone(), fault.clone());
-            let images = ImageStore::in_files(snapshots, group.clone(), world.offload);
-            (Store::Segments(store), images)
+                SegmentStore::new(log, threads, vote_store.clone(), cache_retention.clone(), fault.clone());
+            let snapshot_store = SnapshotStore::in_files(snapshots, group.clone(), env.offload);
+            (LogStore::Segments(store), snapshot_store)
         }
         LogKind::Meta => {
-            let store = MetaStore::open(records, group, ballot.clone(), fault.clone())
+            let store = MetaLogStore::open(records, group, vote_store.clone(), fault.clone())
                 .map_err(storage("read the log"))?;
-            (Store::Meta(store), ImageStore::in_meta(world.meta.clone(), group))
+            (LogStore::Meta(store), SnapshotStore::in_meta(env.meta.clone(), group))
         }
     };
-    Ok(Parts { lease, fault, ballot, store, images, audience })
+    Ok(Parts { lease, fault, vote_store, store, snapshot_store, cache_retention })
 }
 
 /// Capacity of the compactor's task queue.
-const DUE_MAX: usize = 8;
+const COMPACTION_TASKS_MAX: usize = 8;
 
 /// Starts openraft with elections disabled, and returns it with the current voters.
-async fn run(
+async fn start_raft(
     options: &GroupOptions,
-    world: &World,
-    (acks, stragglers): (AckRecorder, &Stragglers),
-    store: &Store,
-    sm: StateMachine,
+    env: &GroupEnv,
+    (acks, cutoff): (AckRecorder, &ReplicationCutoff),
+    store: &LogStore,
+    sm: MachineAdapter,
 ) -> Result<(Raft, BTreeSet<RaftId>), GroupError> {
     let views = ViewSource::new(store.clone());
     let network = NetworkFactory {
@@ -357,21 +357,21 @@ async fn run(
         cluster_id: options.cluster_id.clone(),
         group: options.group.clone(),
         me: options.raft_id,
-        peers: world.peers.clone(),
+        peers: env.peers.clone(),
         lease: acks.lease.clone(),
         acks,
-        offload: world.offload,
-        stragglers: stragglers.clone(),
-        way: store.way(),
-        reach: match store {
-            Store::Segments(log) => log.reach(),
-            Store::Meta(log) => log.reach(),
+        offload: env.offload,
+        cutoff: cutoff.clone(),
+        timeline: store.timeline(),
+        log_bounds: match store {
+            LogStore::Segments(log) => log.bounds(),
+            LogStore::Meta(log) => log.bounds(),
         },
     };
     let config = Arc::new(config(options)?);
     let raft = match store {
-        Store::Segments(log) => build(options.raft_id, config, network, log.clone(), sm).await,
-        Store::Meta(log) => build(options.raft_id, config, network, log.clone(), sm).await,
+        LogStore::Segments(log) => build(options.raft_id, config, network, log.clone(), sm).await,
+        LogStore::Meta(log) => build(options.raft_id, config, network, log.clone(), sm).await,
     }?;
     views.connect(&raft);
     let voters =
@@ -385,7 +385,7 @@ async fn build<L: RaftLogStorage<TypeConfig>>(
     config: Arc<Config>,
     network: NetworkFactory,
     mut log: L,
-    sm: StateMachine,
+    sm: MachineAdapter,
 ) -> Result<Raft, GroupError> {
     // The node may have crashed after storing a leader's snapshot, but before truncating
     // conflicting entries of an earlier term beyond its index. openraft would treat that as

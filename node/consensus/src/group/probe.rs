@@ -54,7 +54,7 @@ impl GroupHandle {
             return Some(self.0.me);
         }
         let is_recent = |heard: Instant| heard.elapsed() < self.0.timing.leader_contact_timeout();
-        let is_live = self.heard_leader().is_some_and(is_recent);
+        let is_live = self.last_leader_contact().is_some_and(is_recent);
         self.leader().filter(|leader| is_live && *leader != self.0.me)
     }
 

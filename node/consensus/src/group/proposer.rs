@@ -9,7 +9,7 @@ use tokio::sync::mpsc;
 use tokio::time::Instant;
 
 use super::GroupOptions;
-use crate::outcome::{CommittedTags, Outcome, Outcomes, Ticket};
+use crate::outcome::{CommittedTags, Outcome, OutcomeCallback, ProposalResponder};
 use crate::timing::Timing;
 use crate::types::{Batch, CommittedLeaderId, Proposal, Raft, RaftId, TypeConfig};
 
@@ -19,14 +19,14 @@ const LARGE_BYTES: usize = 1 << 20;
 
 /// Minimum rate at which followers are assumed to process a batch. The wait for a quorum is
 /// extended accordingly.
-const INTAKE_PER_SECOND: f64 = 100e6;
+const FOLLOWER_BYTES_PER_SECOND: f64 = 100e6;
 
 /// How long a proposal waits for an unresponsive quorum, in election timeouts. Followers that can
 /// reach each other have elected a new leader by then.
-const SILENCE_MAX: u32 = 5;
+const QUORUM_WAIT_TIMEOUTS: u32 = 5;
 
 /// A proposal, its creation time, and the term that this node led at that time.
-pub(super) struct Ordered {
+pub(super) struct QueuedProposal {
     pub(super) term: Option<u64>,
     pub(super) at: Instant,
     pub(super) proposal: Proposal,
@@ -37,7 +37,7 @@ pub(super) struct Proposer {
     timing: Timing,
     raft: Raft,
     tags: CommittedTags,
-    sink: Outcomes,
+    sink: OutcomeCallback,
 }
 
 impl Proposer {
@@ -45,32 +45,32 @@ impl Proposer {
         options: &GroupOptions,
         raft: &Raft,
         tags: CommittedTags,
-        sink: Outcomes,
+        sink: OutcomeCallback,
     ) -> Proposer {
         Proposer { me: options.raft_id, timing: options.timing, raft: raft.clone(), tags, sink }
     }
 
     /// Runs until all handles of the group are dropped.
-    pub(super) async fn run(self, mut proposals: mpsc::UnboundedReceiver<Ordered>) {
-        let mut taken_in = 0;
-        while let Some(Ordered { term, at, proposal }) = proposals.recv().await {
+    pub(super) async fn run(self, mut proposals: mpsc::UnboundedReceiver<QueuedProposal>) {
+        let mut previous_bytes = 0;
+        while let Some(QueuedProposal { term, at, proposal }) = proposals.recv().await {
             let Some(term) = term else {
                 let leader = self.known_leader();
                 (self.sink)(proposal.tag, Outcome::NotAppended { leader });
                 continue;
             };
             let Proposal { tag, stamp, payload } = proposal;
-            let is_large = payload.len().max(taken_in) >= LARGE_BYTES;
+            let is_large = payload.len().max(previous_bytes) >= LARGE_BYTES;
             if is_large || !self.has_recent_quorum() {
-                let intake = Duration::from_secs_f64(taken_in as f64 / INTAKE_PER_SECOND);
-                self.ask_for_a_lease(at + self.timing.election_max * SILENCE_MAX + intake).await;
+                let processing_time = Duration::from_secs_f64(previous_bytes as f64 / FOLLOWER_BYTES_PER_SECOND);
+                self.wait_for_lease(at + self.timing.election_max * QUORUM_WAIT_TIMEOUTS + processing_time).await;
             }
-            taken_in = payload.len();
-            let ticket: Ticket<ClientWriteResult<TypeConfig>> =
-                Ticket::new(tag, self.me, self.tags.clone(), self.sink.clone());
+            previous_bytes = payload.len();
+            let responder: ProposalResponder<ClientWriteResult<TypeConfig>> =
+                ProposalResponder::new(tag, self.me, self.tags.clone(), self.sink.clone());
             let write = self.raft.write(Batch { stamp, payload });
             // A stopped group drops the responder, which reports an unknown outcome.
-            let _ = write.responder(ticket).with_leader(CommittedLeaderId::new(term)).await;
+            let _ = write.responder(responder).with_leader(CommittedLeaderId::new(term)).await;
         }
     }
 
@@ -88,7 +88,7 @@ impl Proposer {
     /// follower that is briefly blocked on its disk should not cause client errors. The result is
     /// ignored, because the write itself fails if leadership is lost. Without a quorum, later
     /// proposals queue behind this one, but each only until its own deadline.
-    async fn ask_for_a_lease(&self, end: Instant) {
+    async fn wait_for_lease(&self, end: Instant) {
         loop {
             let asked = Instant::now();
             let option = LinearizerOption::new(Some(Duration::ZERO), true);

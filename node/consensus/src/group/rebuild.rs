@@ -11,15 +11,15 @@ use quoris_proto::raft::snapshot_chunk::Part;
 use tonic::Status;
 
 use super::GroupHandle;
-use crate::bus::Incoming;
+use crate::bus::SnapshotReceiver;
 use crate::network::peers::{Lane, Peers};
 use crate::types::RaftId;
 
 /// The resources needed to fetch a snapshot.
-pub(super) struct Fetching {
+pub(super) struct SnapshotFetcher {
     pub(super) cluster_id: String,
     pub(super) peers: Peers,
-    pub(super) incoming: Incoming,
+    pub(super) receiver: SnapshotReceiver,
 }
 
 impl GroupHandle {
@@ -33,7 +33,7 @@ impl GroupHandle {
     /// Returns an error if the member is unreachable, the transfer is interrupted or the local
     /// write fails.
     pub async fn fetch_snapshot(&self, from: RaftId, index: u64) -> io::Result<u64> {
-        let Fetching { cluster_id, peers, incoming } = &self.0.fetching;
+        let SnapshotFetcher { cluster_id, peers, receiver: incoming } = &self.0.fetcher;
         let route = wire::Route {
             cluster_id: cluster_id.clone(),
             group_id: self.0.group.0.clone(),
@@ -42,7 +42,7 @@ impl GroupHandle {
         };
         let wanted = wire::SnapshotWanted { route: Some(route), index };
         let fetch = async {
-            let mut client = peers.raft(from, Lane::Bulk).map_err(Status::from)?;
+            let mut client = peers.raft(from, Lane::Snapshots).map_err(Status::from)?;
             let mut inbound = client.fetch_snapshot(wanted).await?.into_inner();
             let first = inbound.message().await?.and_then(|chunk| chunk.part);
             let Some(Part::Header(header)) = first else {

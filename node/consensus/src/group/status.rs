@@ -7,8 +7,8 @@ use openraft::async_runtime::watch::WatchReceiver as _;
 use openraft::errors::Fatal;
 use tokio::sync::watch;
 
-use super::beats::Beats;
-use crate::fault::Fault;
+use super::stall_heartbeats::StallHeartbeats;
+use crate::fault::GroupFault;
 use crate::lease::Lease;
 use crate::types::{LogPosition, Raft, RaftId};
 
@@ -28,7 +28,7 @@ pub enum Role {
 
 /// Role, leader, term and membership, similar to etcd's soft state. Changes rarely.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Standing {
+pub struct RaftState {
     pub role: Role,
     /// The leader known to this node, if any.
     pub leader: Option<RaftId>,
@@ -41,7 +41,7 @@ pub struct Standing {
     pub learners: BTreeSet<RaftId>,
     /// Whether the group is in joint consensus. `voters` is then the union of the old and new
     /// voters.
-    pub is_changing: bool,
+    pub is_joint: bool,
     /// The error that stopped the group on this node, if any. Never cleared.
     pub fault: Option<String>,
 }
@@ -49,7 +49,7 @@ pub struct Standing {
 /// A group's Raft state and log positions. The default describes a group that has not started.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct GroupStatus {
-    pub standing: Standing,
+    pub raft_state: RaftState,
     /// The last index in this node's log.
     pub last_index: Option<u64>,
     /// The last position known to be committed.
@@ -65,12 +65,12 @@ pub struct GroupStatus {
 }
 
 impl GroupStatus {
-    pub(super) fn of(raft: &Raft, standing: Standing) -> Self {
+    pub(super) fn of(raft: &Raft, raft_state: RaftState) -> Self {
         let metrics = raft.metrics();
         let metrics = metrics.borrow_watched();
         let replicated = metrics.replication.iter().flatten();
         Self {
-            standing,
+            raft_state,
             last_index: metrics.last_log_index,
             committed: metrics.local_committed.map(Into::into),
             applied: metrics.last_applied.map(Into::into),
@@ -84,7 +84,7 @@ impl GroupStatus {
     }
 }
 
-impl Standing {
+impl RaftState {
     pub(super) fn of(raft: &Raft, lease: &Lease, fault: Option<String>) -> Self {
         let metrics = raft.metrics();
         let metrics = metrics.borrow_watched();
@@ -107,7 +107,7 @@ impl Standing {
             is_ready: role == Role::Leader && led.is_some() && led == applied_term,
             voters: membership.voter_ids().collect(),
             learners: membership.learner_ids().collect(),
-            is_changing: membership.get_joint_config().len() > 1,
+            is_joint: membership.get_joint_config().len() > 1,
             // A requested shutdown is not a fault.
             fault: fault.or_else(|| {
                 stopped.filter(|fatal| **fatal != Fatal::Stopped).map(ToString::to_string)
@@ -117,27 +117,27 @@ impl Standing {
 }
 
 /// Publishes the [`RaftState`] and updates the watchdog until the group stops.
-pub(super) async fn follow(
+pub(super) async fn publish_state(
     raft: Raft,
     lease: Lease,
-    fault: Fault,
-    beats: Beats,
-    standing: watch::Sender<Standing>,
+    fault: GroupFault,
+    stall_heartbeats: StallHeartbeats,
+    raft_state: watch::Sender<RaftState>,
 ) {
     let mut server = raft.server_metrics();
     let mut data = raft.data_metrics();
     let mut faults = fault.watch();
     loop {
-        let now = Standing::of(&raft, &lease, faults.borrow_and_update().clone());
-        let (is_over, waits_for_apply) =
+        let now = RaftState::of(&raft, &lease, faults.borrow_and_update().clone());
+        let (is_stopped, waits_for_apply) =
             (now.role == Role::Stopped, now.role == Role::Leader && !now.is_ready);
-        beats.follow(&now, &lease);
-        standing.send_if_modified(|before| {
+        stall_heartbeats.update(&now, &lease);
+        raft_state.send_if_modified(|before| {
             let changed = *before != now;
             *before = now;
             changed
         });
-        if is_over {
+        if is_stopped {
             return;
         }
         tokio::select! {
@@ -148,13 +148,13 @@ pub(super) async fn follow(
         }
     }
     lease.poison();
-    let mut last = Standing::of(&raft, &lease, faults.borrow().clone());
+    let mut last = RaftState::of(&raft, &lease, faults.borrow().clone());
     if last.role != Role::Stopped {
         // openraft's task ended without reporting an error.
         last.role = Role::Stopped;
         (last.leader, last.is_ready) = (None, false);
         last.fault = Some("the Raft task terminated unexpectedly".to_owned());
     }
-    beats.follow(&last, &lease);
-    standing.send_replace(last);
+    stall_heartbeats.update(&last, &lease);
+    raft_state.send_replace(last);
 }

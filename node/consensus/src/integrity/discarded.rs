@@ -16,8 +16,8 @@ use std::path::PathBuf;
 use quoris_storage::{Discarded, LostWrites, Position, RecordKind};
 
 use super::{Integrity, IntegrityEvent};
-use crate::group::Store;
-use crate::image::Image;
+use crate::group::LogStore;
+use crate::snapshot_store::SnapshotData;
 use crate::log::SegmentStore;
 
 const UNCONFIRMED: &str = "unconfirmed-";
@@ -50,7 +50,7 @@ fn divergence(own: &[Position], last: u64, leader: &[Position]) -> Option<Diverg
 impl Integrity {
     /// Copies the entries that a leader with these term starts does not have.
     pub(super) async fn preserve_discarded(&self, leader: &[Position]) -> io::Result<()> {
-        let Store::Segments(store) = &self.store else { return Ok(()) };
+        let LogStore::Segments(store) = &self.store else { return Ok(()) };
         let (own, last) = store.with(|log| (log.term_starts(), log.last()));
         let Some((last, last_term)) = last else { return Ok(()) };
         let Some(divergence) = divergence(&own, last, leader) else { return Ok(()) };
@@ -111,8 +111,8 @@ impl Integrity {
     ) -> io::Result<Option<PathBuf>> {
         let first = if were_committed && !divergence.is_exact { 0 } else { divergence.index };
         let is_purged = store.purged() >= Some(divergence.index);
-        let snapshot = match self.images.newest()? {
-            Some((_, Image::File(file))) if is_purged => Some(file),
+        let snapshot = match self.snapshots.newest()? {
+            Some((_, SnapshotData::File(file))) if is_purged => Some(file),
             _ => None,
         };
         let (store, lost_writes) = (store.clone(), self.lost_writes.clone());

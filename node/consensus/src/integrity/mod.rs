@@ -31,12 +31,12 @@ use tokio::time::sleep;
 
 pub(crate) use self::startup::{Startup, check_at_startup};
 use crate::codec;
-use crate::fault::Fault;
-use crate::group::{Role, Standing, Store};
-use crate::image::ImageStore;
-use crate::quarantine::Quarantine;
+use crate::fault::GroupFault;
+use crate::group::{Role, RaftState, LogStore};
+use crate::snapshot_store::SnapshotStore;
+use crate::election_gate::ElectionGate;
 use crate::types::{GroupId, LogId, Raft, RaftId, TypeConfig, Vote};
-use crate::world::Offload;
+use crate::env::Offload;
 
 /// How often a changed watermark is synced. It bounds how far it lags after a power failure.
 const SYNC_INTERVAL: Duration = Duration::from_secs(1);
@@ -66,13 +66,13 @@ pub enum IntegrityEvent {
 pub(crate) struct Integrity {
     pub(crate) group: GroupId,
     pub(crate) raft: Raft,
-    pub(crate) store: Store,
-    pub(crate) images: ImageStore,
+    pub(crate) store: LogStore,
+    pub(crate) snapshots: SnapshotStore,
     pub(crate) meta: Arc<dyn Meta>,
     pub(crate) watermark: GroupWatermark,
     pub(crate) lost_writes: LostWrites,
-    pub(crate) quarantine: Quarantine,
-    pub(crate) fault: Fault,
+    pub(crate) election_gate: ElectionGate,
+    pub(crate) fault: GroupFault,
     pub(crate) offload: Offload,
     pub(crate) state: State,
 }
@@ -120,7 +120,7 @@ impl Integrity {
     ///
     /// # Errors
     /// The group has stopped, or stops now because the leader lacks entries that were applied here.
-    pub(crate) async fn meet_leader(
+    pub(crate) async fn check_against_leader(
         self: &Arc<Self>,
         leader: Vote,
         view: Option<wire::LeaderView>,
@@ -157,7 +157,7 @@ impl Integrity {
     /// Notes the commit index in a request from a leader.
     #[inline]
     pub(crate) fn observe_commit(&self, leader: Vote, commit: Option<LogId>) {
-        if !self.quarantine.is_recovering() {
+        if !self.election_gate.is_recovering() {
             return;
         }
         // Until a leader has committed an entry of its own term, its commit index may be too low.
@@ -171,16 +171,16 @@ impl Integrity {
     }
 
     /// Syncs the watermark and ends recoveries until the group stops.
-    pub(crate) async fn run(self: Arc<Self>, mut standing: watch::Receiver<Standing>) {
+    pub(crate) async fn run(self: Arc<Self>, mut raft_state: watch::Receiver<RaftState>) {
         loop {
-            let pause = if self.quarantine.is_recovering() { CATCH_UP_POLL } else { SYNC_INTERVAL };
+            let pause = if self.election_gate.is_recovering() { CATCH_UP_POLL } else { SYNC_INTERVAL };
             tokio::select! {
                 biased;
-                _ = standing.wait_for(|now| now.role == Role::Stopped) => return,
+                _ = raft_state.wait_for(|now| now.role == Role::Stopped) => return,
                 () = self.state.began_recovery.notified() => {}
                 () = sleep(pause) => {}
             }
-            let result = if !self.quarantine.is_recovering() {
+            let result = if !self.election_gate.is_recovering() {
                 self.note_applied();
                 self.sync_watermark().await
             } else if self.has_caught_up() {
@@ -205,7 +205,7 @@ impl Integrity {
         {
             let mut goal = self.goal();
             goal.had = goal.had.max(Some(had));
-            if self.quarantine.is_recovering() {
+            if self.election_gate.is_recovering() {
                 return Ok(());
             }
             goal.committed = None;
@@ -225,7 +225,7 @@ impl Integrity {
     }
 
     async fn end_recovery(&self) -> io::Result<()> {
-        if let Store::Segments(log) = &self.store {
+        if let LogStore::Segments(log) = &self.store {
             log.sync().await?;
         }
         self.set_recovering(false);
@@ -236,8 +236,8 @@ impl Integrity {
 
     fn set_recovering(&self, is_recovering: bool) {
         self.watermark.update(|marks| marks.is_recovering = is_recovering);
-        self.quarantine.set_recovering(is_recovering);
-        self.raft.runtime_config().elect(self.quarantine.may_campaign());
+        self.election_gate.set_recovering(is_recovering);
+        self.raft.runtime_config().elect(self.election_gate.may_campaign());
     }
 
     fn applied(&self) -> Option<Position> {
@@ -270,12 +270,12 @@ impl Integrity {
 /// Builds the [`wire::LeaderView`] with which a leader opens a stream.
 #[derive(Clone)]
 pub(crate) struct ViewSource {
-    store: Store,
+    store: LogStore,
     metrics: Arc<OnceLock<crate::watch::Receiver<RaftMetrics<TypeConfig>>>>,
 }
 
 impl ViewSource {
-    pub(crate) fn new(store: Store) -> Self {
+    pub(crate) fn new(store: LogStore) -> Self {
         Self { store, metrics: Arc::default() }
     }
 
@@ -292,7 +292,7 @@ impl ViewSource {
             *matched.get(&follower)?
         });
         let mut starts = Vec::new();
-        if let Store::Segments(log) = &self.store {
+        if let LogStore::Segments(log) = &self.store {
             let last;
             (starts, last) = log.with(|log| (log.term_starts(), log.last()));
             // A new leader may not have appended the first entry of its term yet.

@@ -5,8 +5,8 @@ use std::io;
 use quoris_storage::{GroupWatermark, Marks, Meta, Position};
 
 use super::{log_loss, position, sequence_key, sync_watermark};
-use crate::group::{GroupError, GroupOptions, Store};
-use crate::log::Ballot;
+use crate::group::{GroupError, GroupOptions, LogStore};
+use crate::log::VoteStore;
 use crate::types::{LogId, Vote};
 
 /// The outcome of [`check_at_startup`].
@@ -21,7 +21,7 @@ pub(crate) struct Startup {
 
 /// The on-disk state of one group.
 #[derive(Clone, Copy, Debug, Default)]
-struct Found {
+struct StoredState {
     marks: Marks,
     /// The sequence number that the metadata store has for the watermark; 0 for none.
     sequence: u64,
@@ -34,7 +34,7 @@ struct Found {
     snapshot: Option<Position>,
 }
 
-impl Found {
+impl StoredState {
     fn last(&self) -> Option<Position> {
         self.log.max(self.snapshot)
     }
@@ -76,7 +76,7 @@ impl Found {
     /// (`aof-load-truncated`).
     fn lacks_only_torn_record(&self) -> bool {
         let next = self.log.map(|last| last.index + 1);
-        let without_it = Found { marks: Marks { durable: self.log, ..self.marks }, ..*self };
+        let without_it = StoredState { marks: Marks { durable: self.log, ..self.marks }, ..*self };
         self.was_torn
             && self.marks.durable.map(|had| had.index) == next
             && without_it.loss().is_none()
@@ -90,12 +90,12 @@ impl Found {
 /// [`GroupError::LostState`] if state is lost and no other node can have it.
 pub(crate) async fn check_at_startup(
     options: &GroupOptions,
-    (store, snapshot): (&Store, Option<LogId>),
-    (meta, ballot): (&dyn Meta, &Ballot),
+    (store, snapshot): (&LogStore, Option<LogId>),
+    (meta, vote_store): (&dyn Meta, &VoteStore),
 ) -> Result<Startup, GroupError> {
     let failed = |source| GroupError::Storage { doing: "check for lost state", source };
-    let watermark = ballot.watermark();
-    let found = read(options, (store, snapshot), (meta, ballot)).map_err(failed)?;
+    let watermark = vote_store.watermark();
+    let found = read(options, (store, snapshot), (meta, vote_store)).map_err(failed)?;
     let mut loss = found.loss();
     if let Some(reason) = loss.take_if(|_| {
         let is_accepted =
@@ -121,7 +121,7 @@ pub(crate) async fn check_at_startup(
         sync_watermark(watermark, meta, &options.group)?;
         // Without its last vote, the node could acknowledge entries of a deposed leader.
         if let Some(vote) = found.lost_vote() {
-            ballot.restore(&vote).await?;
+            vote_store.restore(&vote).await?;
         }
         attach(store, watermark)
     };
@@ -131,21 +131,21 @@ pub(crate) async fn check_at_startup(
 
 fn read(
     options: &GroupOptions,
-    (store, snapshot): (&Store, Option<LogId>),
-    (meta, ballot): (&dyn Meta, &Ballot),
-) -> io::Result<Found> {
+    (store, snapshot): (&LogStore, Option<LogId>),
+    (meta, vote_store): (&dyn Meta, &VoteStore),
+) -> io::Result<StoredState> {
     let sequence = meta.get(&sequence_key(&options.group))?.and_then(|it| it.try_into().ok());
     let (log, has_entries, was_torn) = match store {
-        Store::Segments(store) => store.with(|log| {
+        LogStore::Segments(store) => store.with(|log| {
             let last = log.last().map(|(index, term)| Position { term, index });
             (last, log.first_index().is_some(), log.was_torn())
         }),
-        Store::Meta(store) => (store.last().map(position), false, false),
+        LogStore::Meta(store) => (store.last().map(position), false, false),
     };
-    Ok(Found {
-        marks: ballot.watermark().marks(),
+    Ok(StoredState {
+        marks: vote_store.watermark().marks(),
         sequence: sequence.map_or(0, u64::from_le_bytes),
-        vote: ballot.read()?,
+        vote: vote_store.read()?,
         log,
         has_entries,
         was_torn,
@@ -153,10 +153,10 @@ fn read(
     })
 }
 
-fn attach(store: &Store, watermark: &GroupWatermark) -> io::Result<()> {
+fn attach(store: &LogStore, watermark: &GroupWatermark) -> io::Result<()> {
     match store {
-        Store::Segments(store) => store.with(|log| log.attach(watermark.clone()))?,
-        Store::Meta(store) => store.last().into_iter().for_each(|id| watermark.raise(position(id))),
+        LogStore::Segments(store) => store.with(|log| log.attach(watermark.clone()))?,
+        LogStore::Meta(store) => store.last().into_iter().for_each(|id| watermark.raise(position(id))),
     }
     Ok(())
 }
@@ -173,37 +173,37 @@ mod tests {
         let vote = Some(SavedVote { term: 3, node: 1, is_committed: true });
         let marks = Marks { sequence: 9, vote, durable: at(3, 20), ..Marks::default() };
         let vote = Some(Vote::new_committed(3, 1));
-        let intact = Found {
+        let intact = StoredState {
             marks,
             sequence: 8,
             vote,
             log: at(3, 20),
             has_entries: true,
-            ..Found::default()
+            ..StoredState::default()
         };
-        let no_log = Found { log: None, has_entries: false, ..intact };
-        let old_release = |found| Found { marks: Marks::default(), sequence: 0, ..found };
-        let covered = Found { snapshot: at(3, 20), ..no_log };
+        let no_log = StoredState { log: None, has_entries: false, ..intact };
+        let old_release = |found| StoredState { marks: Marks::default(), sequence: 0, ..found };
+        let covered = StoredState { snapshot: at(3, 20), ..no_log };
         let table = [
-            ("a new directory", Found::default(), false),
+            ("a new directory", StoredState::default(), false),
             ("intact", intact, false),
-            ("the watermark lags", Found { log: at(3, 25), ..intact }, false),
-            ("a newer vote", Found { vote: Some(Vote::new(4, 2)), ..intact }, false),
+            ("the watermark lags", StoredState { log: at(3, 25), ..intact }, false),
+            ("a newer vote", StoredState { vote: Some(Vote::new(4, 2)), ..intact }, false),
             ("the snapshot covers the log", covered, false),
             ("an old release", old_release(intact), false),
             ("no log", no_log, true),
             ("no log in an old release", old_release(no_log), true),
             (
                 "no unsynced log",
-                Found { marks: Marks { is_relaxed: true, ..marks }, ..covered },
+                StoredState { marks: Marks { is_relaxed: true, ..marks }, ..covered },
                 true,
             ),
-            ("a shorter log", Found { log: at(3, 19), ..intact }, true),
-            ("a longer log of an older term", Found { log: at(2, 30), ..intact }, true),
-            ("an older vote", Found { vote: Some(Vote::new(3, 1)), ..intact }, true),
-            ("no vote in an old release", old_release(Found { vote: None, ..intact }), true),
-            ("an older watermark", Found { sequence: 10, ..intact }, true),
-            ("recovering", Found { marks: Marks { is_recovering: true, ..marks }, ..intact }, true),
+            ("a shorter log", StoredState { log: at(3, 19), ..intact }, true),
+            ("a longer log of an older term", StoredState { log: at(2, 30), ..intact }, true),
+            ("an older vote", StoredState { vote: Some(Vote::new(3, 1)), ..intact }, true),
+            ("no vote in an old release", old_release(StoredState { vote: None, ..intact }), true),
+            ("an older watermark", StoredState { sequence: 10, ..intact }, true),
+            ("recovering", StoredState { marks: Marks { is_recovering: true, ..marks }, ..intact }, true),
         ];
         for (name, found, is_loss) in table {
             assert_eq!(found.loss().is_some(), is_loss, "{name}");

@@ -15,78 +15,78 @@ use openraft::{LogState, OptionalSend, RaftLogReader};
 use prost::Message;
 use quoris_proto::raft as wire;
 
-use super::{Ballot, Reach, Records, clamp};
+use super::{VoteStore, LogBounds, AsyncMeta, clamp};
 use crate::codec::{self, Malformed};
-use crate::fault::Fault;
+use crate::fault::GroupFault;
 use crate::integrity::position;
 use crate::types::{Entry, GroupId, LogId, TypeConfig, Vote};
 
 /// A log store backed by the metadata store. Cheap to clone.
 #[derive(Clone)]
-pub(crate) struct MetaStore(Arc<Inner>);
+pub(crate) struct MetaLogStore(Arc<Inner>);
 
 struct Inner {
-    records: Records,
+    store: AsyncMeta,
     prefix: String,
-    held: Mutex<Held>,
-    reach: Reach,
-    ballot: Ballot,
-    fault: Fault,
+    cached: Mutex<CachedLog>,
+    bounds: LogBounds,
+    vote_store: VoteStore,
+    fault: GroupFault,
 }
 
 #[derive(Default)]
-struct Held {
+struct CachedLog {
     entries: BTreeMap<u64, Entry>,
     purged: Option<LogId>,
 }
 
-impl Held {
+impl CachedLog {
     fn last(&self) -> Option<u64> {
         self.entries.keys().next_back().copied()
     }
 }
 
-impl MetaStore {
+impl MetaLogStore {
     /// Loads the log.
     ///
     /// # Errors
     /// Returns an error if the metadata store fails or a record cannot be decoded.
     pub(crate) fn open(
-        records: Records,
+        store: AsyncMeta,
         group: &GroupId,
-        ballot: Ballot,
-        fault: Fault,
+        vote_store: VoteStore,
+        fault: GroupFault,
     ) -> io::Result<Self> {
         let prefix = format!("raft/{group}/");
-        let meta = &records.meta;
-        let mut held = Held::default();
+        let meta = &store.meta;
+        let mut cached = CachedLog::default();
         for (_, bytes) in meta.scan(format!("{prefix}log/").as_bytes())? {
             let entry = wire::Entry::decode(&bytes[..]).map_err(Malformed::from)?;
             let entry = codec::entry_from_wire(entry)?;
-            held.entries.insert(entry.log_id.index, entry);
+            cached.entries.insert(entry.log_id.index, entry);
         }
         if let Some(bytes) = meta.get(format!("{prefix}purged").as_bytes())? {
             let purged = wire::LogId::decode(&bytes[..]).map_err(Malformed::from)?;
-            held.purged = Some(codec::log_id_from_wire(purged));
+            cached.purged = Some(codec::log_id_from_wire(purged));
         }
-        let reach = Reach::default();
-        reach.set(held.last());
-        let held = Mutex::new(held);
-        Ok(Self(Arc::new(Inner { records, prefix, held, reach, ballot, fault })))
+        let bounds = LogBounds::default();
+        bounds.set_last(cached.last());
+        let cached = Mutex::new(cached);
+        Ok(Self(Arc::new(Inner { store, prefix, cached, bounds, vote_store, fault })))
     }
 
-    pub(crate) fn reach(&self) -> Reach {
-        self.0.reach.clone()
+    pub(crate) fn bounds(&self) -> LogBounds {
+        self.0.bounds.clone()
     }
 
     /// The last entry, or the purged position if none follows it.
     pub(crate) fn last(&self) -> Option<LogId> {
-        let held = self.held();
-        held.entries.values().next_back().map(|entry| entry.log_id).or(held.purged)
+        let cached = self.cached();
+        cached.entries.values().next_back().map(|entry| entry.log_id).or(cached.purged)
     }
 
-    fn held(&self) -> MutexGuard<'_, Held> {
-        self.0.held.lock().expect("no panic while held")
+    fn cached(&self) -> MutexGuard<'_, CachedLog> {
+        self.0.cached.lock().expect("no panic while held")
     }
 
     fn key(&self, index: u64) -> Vec<u8> {
@@ -98,42 +98,42 @@ impl MetaStore {
     async fn write(&self, entries: &[Entry]) -> io::Result<()> {
         for entry in entries {
             let bytes = codec::entry_to_wire(entry.clone()).encode_to_vec();
-            self.0.records.meta.put(&self.key(entry.log_id.index), &bytes)?;
+            self.0.store.meta.put(&self.key(entry.log_id.index), &bytes)?;
         }
-        self.0.records.flush().await
+        self.0.store.flush().await
     }
 
     async fn delete(&self, indexes: impl Iterator<Item = u64>) -> io::Result<()> {
         for index in indexes {
-            self.0.records.meta.delete(&self.key(index))?;
+            self.0.store.meta.delete(&self.key(index))?;
         }
-        self.0.records.flush().await
+        self.0.store.flush().await
     }
 }
 
-impl RaftLogReader<TypeConfig> for MetaStore {
+impl RaftLogReader<TypeConfig> for MetaLogStore {
     async fn try_get_log_entries<RB>(&mut self, range: RB) -> io::Result<Vec<Entry>>
     where
         RB: RangeBounds<u64> + Clone + Debug + OptionalSend,
     {
-        let held = self.held();
-        let first = held.entries.keys().next().copied().unwrap_or(0);
-        let end = held.entries.keys().next_back().map_or(0, |last| last + 1);
+        let cached = self.cached();
+        let first = cached.entries.keys().next().copied().unwrap_or(0);
+        let end = cached.entries.keys().next_back().map_or(0, |last| last + 1);
         let range = clamp(&range, first..end);
-        Ok(held.entries.range(range).map(|(_, entry)| entry.clone()).collect())
+        Ok(cached.entries.range(range).map(|(_, entry)| entry.clone()).collect())
     }
 
     async fn read_vote(&mut self) -> io::Result<Option<Vote>> {
-        self.0.ballot.read()
+        self.0.vote_store.read()
     }
 }
 
-impl RaftLogStorage<TypeConfig> for MetaStore {
+impl RaftLogStorage<TypeConfig> for MetaLogStore {
     type LogReader = Self;
 
     async fn get_log_state(&mut self) -> io::Result<LogState<TypeConfig>> {
         let last_log_id = self.last();
-        Ok(LogState { last_purged_log_id: self.held().purged, last_log_id })
+        Ok(LogState { last_purged_log_id: self.cached().purged, last_log_id })
     }
 
     async fn get_log_reader(&mut self) -> Self {
@@ -141,7 +141,7 @@ impl RaftLogStorage<TypeConfig> for MetaStore {
     }
 
     async fn save_vote(&mut self, vote: &Vote) -> io::Result<()> {
-        self.0.ballot.save(vote).await
+        self.0.vote_store.save(vote).await
     }
 
     async fn append<I>(&mut self, entries: I, callback: IOFlushed<TypeConfig>) -> io::Result<()>
@@ -153,46 +153,46 @@ impl RaftLogStorage<TypeConfig> for MetaStore {
         let written = self.write(&entries).await;
         written.map_err(|error| self.0.fault.raise("append to the log", error))?;
         if let Some(last) = entries.last() {
-            self.0.ballot.watermark().raise(position(last.log_id));
+            self.0.vote_store.watermark().raise(position(last.log_id));
         }
         let indexed = entries.into_iter().map(|entry| (entry.log_id.index, entry));
-        let mut held = self.held();
-        held.entries.extend(indexed);
-        self.0.reach.set(held.last());
-        drop(held);
+        let mut cached = self.cached();
+        cached.entries.extend(indexed);
+        self.0.bounds.set_last(cached.last());
+        drop(cached);
         callback.io_completed(Ok(()));
         Ok(())
     }
 
     async fn truncate_after(&mut self, last: Option<LogId>) -> io::Result<()> {
-        let lowered = self.0.ballot.watermark().lower(last.map(position));
+        let lowered = self.0.vote_store.watermark().lower(last.map(position));
         lowered.map_err(|error| self.0.fault.raise("lower the watermark", error))?;
-        let cut = {
-            let mut held = self.held();
-            let cut = held.entries.split_off(&last.map_or(0, |id| id.index + 1));
-            self.0.reach.set(held.last());
-            cut
+        let truncated = {
+            let mut cached = self.cached();
+            let truncated = cached.entries.split_off(&last.map_or(0, |id| id.index + 1));
+            self.0.bounds.set_last(cached.last());
+            truncated
         };
         // Delete from the end, so that a crash leaves no gap.
-        let deleted = self.delete(cut.into_keys().rev()).await;
+        let deleted = self.delete(truncated.into_keys().rev()).await;
         deleted.map_err(|error| self.0.fault.raise("truncate the log", error))
     }
 
     async fn purge(&mut self, upto: LogId) -> io::Result<()> {
         let bytes = codec::log_id_to_wire(upto).encode_to_vec();
-        let gone = {
-            let mut held = self.held();
-            held.purged = Some(upto);
-            let kept = held.entries.split_off(&(upto.index + 1));
-            std::mem::replace(&mut held.entries, kept)
+        let removed = {
+            let mut cached = self.cached();
+            cached.purged = Some(upto);
+            let kept = cached.entries.split_off(&(upto.index + 1));
+            std::mem::replace(&mut cached.entries, kept)
         };
         let purged_key = format!("{}purged", self.0.prefix);
         let purged = async {
-            self.0.records.meta.put(purged_key.as_bytes(), &bytes)?;
-            self.delete(gone.into_keys()).await
+            self.0.store.meta.put(purged_key.as_bytes(), &bytes)?;
+            self.delete(removed.into_keys()).await
         };
         purged.await.map_err(|error| self.0.fault.raise("purge the log", error))?;
-        self.0.ballot.watermark().raise(position(upto));
+        self.0.vote_store.watermark().raise(position(upto));
         Ok(())
     }
 }

@@ -1,7 +1,7 @@
 //! openraft log stores. A shard's log is stored in segment files, and the topology group's log in
 //! the metadata store. The votes of both are in the metadata store.
 
-mod ballot;
+mod vote;
 mod meta;
 mod segments;
 #[cfg(test)]
@@ -14,19 +14,19 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use quoris_storage::Meta;
 
-pub(crate) use self::ballot::Ballot;
-pub(crate) use self::meta::MetaStore;
+pub(crate) use self::vote::VoteStore;
+pub(crate) use self::meta::MetaLogStore;
 pub(crate) use self::segments::SegmentStore;
-use crate::world::Offload;
+use crate::env::Offload;
 
 /// The metadata store, with syncs offloaded from the node thread.
 #[derive(Clone)]
-pub(crate) struct Records {
+pub(crate) struct AsyncMeta {
     pub(crate) meta: Arc<dyn Meta>,
     pub(crate) offload: Offload,
 }
 
-impl Records {
+impl AsyncMeta {
     /// Makes all earlier changes durable.
     async fn flush(&self) -> io::Result<()> {
         let meta = self.meta.clone();
@@ -36,18 +36,18 @@ impl Records {
 
 /// The index range of a group's log, readable without locking the log. Cheap to clone.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Reach {
+pub(crate) struct LogBounds {
     start: Arc<AtomicU64>,
     end: Arc<AtomicU64>,
 }
 
-impl Reach {
+impl LogBounds {
     /// Whether a reader has found the log to start after `index`.
     pub(crate) fn is_purged(&self, index: u64) -> bool {
         index < self.start.load(Ordering::Relaxed)
     }
 
-    fn begins_at(&self, first: u64) {
+    fn set_first(&self, first: u64) {
         self.start.store(first, Ordering::Relaxed);
     }
 
@@ -56,7 +56,7 @@ impl Reach {
         self.end.load(Ordering::Relaxed)
     }
 
-    pub(crate) fn set(&self, last: Option<u64>) {
+    pub(crate) fn set_last(&self, last: Option<u64>) {
         self.end.store(last.map_or(0, |index| index + 1), Ordering::Relaxed);
     }
 }

@@ -9,30 +9,30 @@ use std::time::Duration;
 use futures::stream::{self, Stream, StreamExt};
 use openraft::storage::{IOFlushed, RaftLogStorage};
 use openraft::{LogState, OptionalSend, RaftLogReader};
-use quoris_storage::log::{Purge, Purged, Surplus};
-use quoris_storage::{Log, LogError, Stretch, Syncer};
+use quoris_storage::log::{Purge, Purged, ObsoleteFiles};
+use quoris_storage::{Log, LogError, LogRange, Syncer};
 use tokio::sync::oneshot;
 
-use super::{Ballot, Reach, clamp};
-use crate::audience::Audience;
+use super::{VoteStore, LogBounds, clamp};
+use crate::cache_retention::LogCacheRetention;
 use crate::codec;
-use crate::fault::Fault;
+use crate::fault::GroupFault;
 use crate::types::{Entry, LogId, TypeConfig, Vote};
-use crate::way::{Station, Way};
-use crate::world::Offload;
+use crate::timeline::{Stage, EntryTimeline};
+use crate::env::Offload;
 
 /// Bytes read at a time for a follower or for the state machine. At least one
 /// entry is read, however large.
 const READ_BYTES: usize = 1 << 20;
 
 /// Bytes of applied entries that stay cached on a node without followers.
-const ALONE_BYTES: usize = 256 << 10;
+const SOLE_MEMBER_CACHE_BYTES: usize = 256 << 10;
 
 /// An entry of at least this size may exceed the cache limit.
 const LARGE_BYTES: usize = 1 << 20;
 
 /// A large entry stays cached for at least this long, and until it has been applied.
-const LARGE_KEPT: Duration = Duration::from_secs(1);
+const LARGE_ENTRY_RETENTION: Duration = Duration::from_secs(1);
 
 /// A shard's log, vote store and syncer. Cheap to clone.
 #[derive(Clone)]
@@ -41,11 +41,11 @@ pub(crate) struct SegmentStore(Arc<Inner>);
 struct Inner {
     log: Mutex<Log>,
     syncer: Mutex<Syncer>,
-    ballot: Ballot,
-    reach: Reach,
-    way: Way,
-    audience: Audience,
-    fault: Fault,
+    vote_store: VoteStore,
+    bounds: LogBounds,
+    timeline: EntryTimeline,
+    cache_retention: LogCacheRetention,
+    fault: GroupFault,
     offload: Offload,
 }
 
@@ -53,23 +53,23 @@ impl SegmentStore {
     pub(crate) fn new(
         mut log: Log,
         (syncer, offload): (Syncer, Offload),
-        ballot: Ballot,
-        audience: Audience,
-        fault: Fault,
+        vote_store: VoteStore,
+        cache_retention: LogCacheRetention,
+        fault: GroupFault,
     ) -> Self {
-        let (reach, way) = (Reach::default(), Way::default());
+        let (bounds, timeline) = (LogBounds::default(), EntryTimeline::default());
         log.set_relaxed(syncer.is_relaxed());
-        reach.set(log.last().map(|(index, _)| index));
+        bounds.set_last(log.last().map(|(index, _)| index));
         let (log, syncer) = (Mutex::new(log), Mutex::new(syncer));
-        Self(Arc::new(Inner { log, syncer, ballot, reach, way, audience, fault, offload }))
+        Self(Arc::new(Inner { log, syncer, vote_store, bounds, timeline, cache_retention, fault, offload }))
     }
 
-    pub(crate) fn reach(&self) -> Reach {
-        self.0.reach.clone()
+    pub(crate) fn bounds(&self) -> LogBounds {
+        self.0.bounds.clone()
     }
 
-    pub(crate) fn way(&self) -> Way {
-        self.0.way.clone()
+    pub(crate) fn timeline(&self) -> EntryTimeline {
+        self.0.timeline.clone()
     }
 
     /// The last index that was purged.
@@ -84,8 +84,8 @@ impl SegmentStore {
 
     /// Locates the committed entries from `from` through `upto` for the archiver, limited to about
     /// `bytes`.
-    pub(crate) fn stretch(&self, from: u64, upto: u64, bytes: u64) -> Option<Stretch> {
-        self.log().stretch(from, upto, bytes)
+    pub(crate) fn archive_range(&self, from: u64, upto: u64, bytes: u64) -> Option<LogRange> {
+        self.log().archive_range(from, upto, bytes)
     }
 
     /// Bytes of entries that are in memory.
@@ -103,18 +103,18 @@ impl SegmentStore {
     pub(crate) async fn sync(&self) -> io::Result<()> {
         let ticket = self.log().sync_ticket();
         let syncer = self.0.syncer.lock().expect("no panic while held").clone();
-        let (done, told) = oneshot::channel();
+        let (done, result) = oneshot::channel();
         syncer.force(ticket, move |outcome| {
             // The caller may have stopped waiting.
             let _ = done.send(outcome);
         });
-        let outcome = told.await.map_err(io::Error::other).flatten();
+        let outcome = result.await.map_err(io::Error::other).flatten();
         outcome.map_err(|error| self.0.fault.raise("sync the log", error))
     }
 
     /// Runs `f` while holding the log's lock.
-    pub(crate) fn with<R>(&self, look: impl FnOnce(&mut Log) -> R) -> R {
-        look(&mut self.log())
+    pub(crate) fn with<R>(&self, f: impl FnOnce(&mut Log) -> R) -> R {
+        f(&mut self.log())
     }
 
     fn log(&self) -> MutexGuard<'_, Log> {
@@ -127,7 +127,7 @@ impl SegmentStore {
         records.into_iter().map(|record| Ok(codec::entry_from_record(record)?)).collect()
     }
 
-    fn held(&self, wanted: &impl RangeBounds<u64>) -> std::ops::Range<u64> {
+    fn available_range(&self, wanted: &impl RangeBounds<u64>) -> std::ops::Range<u64> {
         let log = self.log();
         let end = log.last().map_or(0, |(index, _)| index + 1);
         clamp(wanted, log.first_index().unwrap_or(end)..end)
@@ -139,7 +139,7 @@ impl RaftLogReader<TypeConfig> for SegmentStore {
     where
         RB: RangeBounds<u64> + Clone + Debug + OptionalSend,
     {
-        let range = self.held(&range);
+        let range = self.available_range(&range);
         let mut entries = Vec::new();
         let mut next = range.start;
         while next < range.end {
@@ -150,16 +150,16 @@ impl RaftLogReader<TypeConfig> for SegmentStore {
     }
 
     async fn read_vote(&mut self) -> io::Result<Option<Vote>> {
-        self.0.ballot.read()
+        self.0.vote_store.read()
     }
 
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
-        let range = self.held(&(start..end));
+        let range = self.available_range(&(start..end));
         // When a follower turns out to have lost entries, openraft purges without regard to the
         // replication stream that it has abandoned. That stream would send any entries returned
         // here as if there were no gap.
         if range.start > start {
-            self.0.reach.begins_at(range.start);
+            self.0.bounds.set_first(range.start);
             return Ok(Vec::new());
         }
         if range.is_empty() { Ok(Vec::new()) } else { self.read(range.start, range.end) }
@@ -173,8 +173,8 @@ impl RaftLogReader<TypeConfig> for SegmentStore {
     where
         RB: RangeBounds<u64> + Clone + Debug + OptionalSend,
     {
-        let range = self.held(&range);
-        let pieces = stream::unfold((self.clone(), range), |(store, range)| async move {
+        let range = self.available_range(&range);
+        let chunks = stream::unfold((self.clone(), range), |(store, range)| async move {
             if range.is_empty() {
                 return None;
             }
@@ -187,7 +187,7 @@ impl RaftLogReader<TypeConfig> for SegmentStore {
                 Err(error) => Some((vec![Err(error)], (store, range.end..range.end))),
             }
         });
-        pieces.flat_map(stream::iter).boxed()
+        chunks.flat_map(stream::iter).boxed()
     }
 }
 
@@ -208,7 +208,7 @@ impl RaftLogStorage<TypeConfig> for SegmentStore {
     }
 
     async fn save_vote(&mut self, vote: &Vote) -> io::Result<()> {
-        self.0.ballot.save(vote).await
+        self.0.vote_store.save(vote).await
     }
 
     async fn append<I>(&mut self, entries: I, callback: IOFlushed<TypeConfig>) -> io::Result<()>
@@ -218,23 +218,23 @@ impl RaftLogStorage<TypeConfig> for SegmentStore {
     {
         let records: Vec<_> = entries.into_iter().map(codec::entry_to_record).collect();
         if let Some(large) = records.iter().rfind(|it| it.payload.len() >= LARGE_BYTES) {
-            tokio::spawn(forget(Arc::downgrade(&self.0), large.index));
+            tokio::spawn(evict_when_applied(Arc::downgrade(&self.0), large.index));
         }
         let ticket = {
             let mut log = self.log();
             log.append(&records).map_err(|error| self.0.fault.raise("append to the log", error))?;
-            self.0.reach.set(log.last().map(|(index, _)| index));
-            if let Some(index) = self.0.audience.is_done_with() {
-                log.release(index, ALONE_BYTES);
+            self.0.bounds.set_last(log.last().map(|(index, _)| index));
+            if let Some(index) = self.0.cache_retention.evictable_up_to() {
+                log.evict_cached(index, SOLE_MEMBER_CACHE_BYTES);
             }
             log.sync_ticket()
         };
         let last = records.last().map_or(0, |record| record.index);
-        self.0.way.passed(Station::Written, last);
-        let (fault, way) = (self.0.fault.clone(), self.way());
+        self.0.timeline.record(Stage::Written, last);
+        let (fault, timeline) = (self.0.fault.clone(), self.timeline());
         let syncer = self.0.syncer.lock().expect("no panic while held").clone();
         syncer.submit(ticket, move |synced| {
-            way.passed(Station::Durable, last);
+            timeline.record(Stage::Durable, last);
             callback.io_completed(synced.map_err(|error| fault.raise("sync the log", error)));
         });
         Ok(())
@@ -243,7 +243,7 @@ impl RaftLogStorage<TypeConfig> for SegmentStore {
     async fn truncate_after(&mut self, last: Option<LogId>) -> io::Result<()> {
         let mut log = self.log();
         let cut = log.truncate_after(last.map(|id| id.index));
-        self.0.reach.set(log.last().map(|(index, _)| index));
+        self.0.bounds.set_last(log.last().map(|(index, _)| index));
         cut.map_err(|error| self.0.fault.raise("truncate the log", error))
     }
 
@@ -254,7 +254,7 @@ impl RaftLogStorage<TypeConfig> for SegmentStore {
             None => Ok(()),
             Some(purge) if purge.is_urgent() => self.0.end_purge(purge.run()),
             Some(purge) => {
-                tokio::spawn(finish(Arc::downgrade(&self.0), purge, self.0.offload));
+                tokio::spawn(finish_purge(Arc::downgrade(&self.0), purge, self.0.offload));
                 Ok(())
             }
         }
@@ -266,16 +266,16 @@ impl Inner {
         let mut log = self.log.lock().expect("no panic while held");
         let ended = log.end_purge(purged);
         ended.map_err(|error| self.fault.raise("purge the log", error))?;
-        let surplus = log.take_surplus();
-        if !surplus.is_empty() {
-            tokio::spawn(remove(surplus, self.offload));
+        let obsolete = log.take_obsolete();
+        if !obsolete.is_empty() {
+            tokio::spawn(remove_segments(obsolete, self.offload));
         }
         Ok(())
     }
 }
 
 /// Makes a purge durable off the node thread.
-async fn finish(store: Weak<Inner>, purge: Purge, offload: Offload) {
+async fn finish_purge(store: Weak<Inner>, purge: Purge, offload: Offload) {
     // If the node is stopping, the next start completes the purge.
     let Ok(purged) = offload.run(move || purge.run()).await else { return };
     if let Some(store) = store.upgrade() {
@@ -285,19 +285,19 @@ async fn finish(store: Weak<Inner>, purge: Purge, offload: Offload) {
 }
 
 /// Deletes purged segments off the node thread.
-async fn remove(surplus: Surplus, offload: Offload) {
-    if let Err(error) = offload.run(move || surplus.remove()).await.flatten() {
+async fn remove_segments(obsolete: ObsoleteFiles, offload: Offload) {
+    if let Err(error) = offload.run(move || obsolete.remove()).await.flatten() {
         tracing::warn!(%error, "failed to remove purged segments; the next start will remove them");
     }
 }
 
 /// Evicts a large entry from the cache once it has been applied.
-async fn forget(store: Weak<Inner>, index: u64) {
+async fn evict_when_applied(store: Weak<Inner>, index: u64) {
     loop {
-        tokio::time::sleep(LARGE_KEPT).await;
+        tokio::time::sleep(LARGE_ENTRY_RETENTION).await;
         let Some(store) = store.upgrade() else { return };
-        if store.audience.has_applied(index) {
-            return store.log.lock().expect("no panic while held").trim(index);
+        if store.cache_retention.has_applied(index) {
+            return store.log.lock().expect("no panic while held").trim_cache(index);
         }
     }
 }

@@ -13,41 +13,41 @@ use openraft::{EntryPayload, RaftLogReader};
 use quoris_storage::{DiskMeta, GroupWatermark, Log, LogOptions, MemoryDisk, Snapshots, Syncer};
 use tokio::sync::mpsc;
 
-use super::{Ballot, MetaStore, Records, SegmentStore, clamp};
-use crate::audience::Audience;
-use crate::fault::Fault;
-use crate::growth::{Growth, Sizes};
-use crate::image::{ImageStore, Load, Whole};
+use super::{VoteStore, MetaLogStore, AsyncMeta, SegmentStore, clamp};
+use crate::cache_retention::LogCacheRetention;
+use crate::fault::GroupFault;
+use crate::log_size::{LogSizeTracker, CompactionLimits};
+use crate::snapshot_store::{SnapshotStore, SnapshotLoader, BufferLoader};
 use crate::lease::Lease;
-use crate::machine::{Machine, Progress};
+use crate::machine::{StateMachine, SnapshotProgress};
 use crate::outcome::CommittedTags;
-use crate::state_machine::StateMachine;
+use crate::machine_adapter::MachineAdapter;
 use crate::types::{Batch, Committed, Entry, GroupId, LogId, LogPosition, TypeConfig, Vote};
-use crate::world::Offload;
+use crate::env::Offload;
 use crate::{RaftId, Stamp};
 
 const ME: RaftId = 1;
 
 #[derive(Default)]
-struct Nothing;
+struct NullMachine;
 
-impl Machine for Nothing {
+impl StateMachine for NullMachine {
     fn applied(&self) -> Option<LogPosition> {
         None
     }
 
     fn apply(&mut self, _: Committed<'_>) {}
 
-    fn begin_image(&mut self, out: &mut Vec<u8>) -> Progress {
+    fn begin_snapshot(&mut self, out: &mut Vec<u8>) -> SnapshotProgress {
         out.extend_from_slice(b"state");
-        Progress::Complete
+        SnapshotProgress::Complete
     }
 
-    fn loader(&self) -> Box<dyn Load> {
-        Box::new(Whole::default())
+    fn loader(&self) -> Box<dyn SnapshotLoader> {
+        Box::new(BufferLoader::default())
     }
 
-    fn restore(&mut self, _: Option<LogPosition>, _: Box<dyn Load>) -> anyhow::Result<()> {
+    fn restore(&mut self, _: Option<LogPosition>, _: Box<dyn SnapshotLoader>) -> anyhow::Result<()> {
         Ok(())
     }
 }
@@ -57,8 +57,8 @@ struct Parts {
     disk: Arc<dyn quoris_storage::Disk>,
     meta: Arc<DiskMeta>,
     group: GroupId,
-    ballot: Ballot,
-    fault: Fault,
+    vote_store: VoteStore,
+    fault: GroupFault,
 }
 
 impl Parts {
@@ -67,81 +67,81 @@ impl Parts {
         let meta = Arc::new(DiskMeta::open(disk.clone(), Path::new("meta")).unwrap());
         let group = GroupId("shard".to_owned());
         let lease = Lease::new(ME);
-        let fault = Fault::new(lease.clone());
-        let records = Records { meta: meta.clone(), offload: Offload::Inline };
+        let fault = GroupFault::new(lease.clone());
+        let records = AsyncMeta { meta: meta.clone(), offload: Offload::Inline };
         let watermark = GroupWatermark::open(&*disk, Path::new("meta/watermark")).unwrap();
-        let ballot = Ballot::new(records, &group, lease, fault.clone(), watermark);
-        Self { disk, meta, group, ballot, fault }
+        let vote_store = VoteStore::new(records, &group, lease, fault.clone(), watermark);
+        Self { disk, meta, group, vote_store, fault }
     }
 
     fn segments(&self) -> SegmentStore {
         let options =
-            LogOptions { segment_bytes: 1024, spare_bytes: 4096, cache_bytes: 256, late_bytes: 64 };
+            LogOptions { segment_bytes: 1024, spare_bytes: 4096, cache_bytes: 256, deferred_bytes: 64 };
         let log = Log::open(self.disk.clone(), Path::new("aof"), options).unwrap();
         SegmentStore::new(
             log,
             (Syncer::inline(), Offload::Inline),
-            self.ballot.clone(),
-            Audience::default(),
+            self.vote_store.clone(),
+            LogCacheRetention::default(),
             self.fault.clone(),
         )
     }
 
-    fn records(&self) -> MetaStore {
-        let (ballot, fault) = (self.ballot.clone(), self.fault.clone());
-        let records = Records { meta: self.meta.clone(), offload: Offload::Inline };
-        MetaStore::open(records, &self.group, ballot, fault).unwrap()
+    fn meta_log(&self) -> MetaLogStore {
+        let (vote_store, fault) = (self.vote_store.clone(), self.fault.clone());
+        let records = AsyncMeta { meta: self.meta.clone(), offload: Offload::Inline };
+        MetaLogStore::open(records, &self.group, vote_store, fault).unwrap()
     }
 
-    fn machine(&self, images: ImageStore) -> StateMachine {
-        let growth = Growth::new(
+    fn machine(&self, snapshots: SnapshotStore) -> MachineAdapter {
+        let log_size = LogSizeTracker::new(
             1,
-            tokio::sync::watch::channel(Sizes { snapshot_after: u64::MAX, kept: 0 }).1,
+            tokio::sync::watch::channel(CompactionLimits { snapshot_after: u64::MAX, retained: 0 }).1,
             mpsc::channel(1).0,
         );
-        let machine = Rc::new(RefCell::new(Nothing));
-        StateMachine::new(
+        let machine = Rc::new(RefCell::new(NullMachine));
+        MachineAdapter::new(
             machine,
             CommittedTags::default(),
-            growth,
-            images,
-            Audience::default(),
+            log_size,
+            snapshots,
+            LogCacheRetention::default(),
             self.fault.clone(),
-            crate::state_machine::snapshot_backoff(0),
+            crate::machine_adapter::snapshot_backoff(0),
         )
     }
 }
 
 struct OnSegments;
 
-impl StoreBuilder<TypeConfig, SegmentStore, StateMachine> for OnSegments {
-    async fn build(&self) -> Result<((), SegmentStore, StateMachine), StorageError<TypeConfig>> {
+impl StoreBuilder<TypeConfig, SegmentStore, MachineAdapter> for OnSegments {
+    async fn build(&self) -> Result<((), SegmentStore, MachineAdapter), StorageError<TypeConfig>> {
         let parts = Parts::on(&MemoryDisk::new());
         let dir = Path::new("snapshots");
         let snapshots = Snapshots::open(parts.disk.clone(), dir, &parts.group.0).unwrap();
         let machine =
-            parts.machine(ImageStore::in_files(snapshots, parts.group.clone(), Offload::Inline));
+            parts.machine(SnapshotStore::in_files(snapshots, parts.group.clone(), Offload::Inline));
         Ok(((), parts.segments(), machine))
     }
 }
 
 struct OnMeta;
 
-impl StoreBuilder<TypeConfig, MetaStore, StateMachine> for OnMeta {
-    async fn build(&self) -> Result<((), MetaStore, StateMachine), StorageError<TypeConfig>> {
+impl StoreBuilder<TypeConfig, MetaLogStore, MachineAdapter> for OnMeta {
+    async fn build(&self) -> Result<((), MetaLogStore, MachineAdapter), StorageError<TypeConfig>> {
         let parts = Parts::on(&MemoryDisk::new());
-        let machine = parts.machine(ImageStore::in_meta(parts.meta.clone(), &parts.group));
-        Ok(((), parts.records(), machine))
+        let machine = parts.machine(SnapshotStore::in_meta(parts.meta.clone(), &parts.group));
+        Ok(((), parts.meta_log(), machine))
     }
 }
 
 #[tokio::test]
-async fn openrafts_suite_passes_on_segments() {
+async fn segment_store_passes_openraft_suite() {
     Suite::test_all(OnSegments).await.unwrap();
 }
 
 #[tokio::test]
-async fn openrafts_suite_passes_on_metadata() {
+async fn meta_store_passes_openraft_suite() {
     Suite::test_all(OnMeta).await.unwrap();
 }
 
@@ -181,23 +181,23 @@ where
 #[tokio::test]
 async fn a_synced_log_survives_a_crash() {
     survives_a_crash(Parts::segments).await;
-    survives_a_crash(Parts::records).await;
+    survives_a_crash(Parts::meta_log).await;
 }
 
 #[tokio::test]
-async fn long_reads_come_in_pieces_and_large_entries_whole() {
+async fn reads_are_chunked_without_splitting_entries() {
     use futures::StreamExt;
     let mut store = Parts::on(&MemoryDisk::new()).segments();
     let written: Vec<_> = (0..6).map(|index| entry(1, index, 700 << 10)).collect();
     store.append(written.clone(), IOFlushed::noop()).await.unwrap();
-    let piece = store.limited_get_log_entries(0, 6).await.unwrap();
-    assert!(!piece.is_empty() && piece.len() < 6, "{} entries at once", piece.len());
+    let chunk = store.limited_get_log_entries(0, 6).await.unwrap();
+    assert!(!chunk.is_empty() && chunk.len() < 6, "{} entries at once", chunk.len());
     let all: Vec<_> = store.entries_stream(0..6).await.map(Result::unwrap).collect().await;
     assert_eq!(all, written);
 }
 
 #[tokio::test]
-async fn a_failing_disk_is_reported_and_ends_the_lease() {
+async fn sync_failure_raises_a_fault() {
     let disk = MemoryDisk::new();
     let parts = Parts::on(&disk);
     let mut store = parts.segments();
@@ -213,7 +213,7 @@ async fn a_failing_disk_is_reported_and_ends_the_lease() {
 }
 
 #[test]
-fn ranges_are_cut_to_what_is_held() {
+fn clamp_intersects_ranges() {
     assert_eq!(clamp(&(2..5), 0..9), 2..5);
     assert_eq!(clamp(&(2..=5), 4..6), 4..6);
     assert_eq!(clamp(&(..), 4..6), 4..6);

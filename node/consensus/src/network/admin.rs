@@ -63,7 +63,7 @@ impl Peers {
     /// # Errors
     /// Returns an error if it is unreachable or in another cluster, or if another node answers.
     pub async fn ping(&self, me: RaftId, target: RaftId, cluster_id: &str) -> io::Result<()> {
-        self.exchange(me, target, cluster_id, Bytes::new()).await?;
+        self.exchange_status(me, target, cluster_id, Bytes::new()).await?;
         Ok(())
     }
 
@@ -71,7 +71,7 @@ impl Peers {
     ///
     /// # Errors
     /// As [`Peers::ping`].
-    pub async fn exchange(
+    pub async fn exchange_status(
         &self,
         me: RaftId,
         target: RaftId,
@@ -98,7 +98,7 @@ impl Peers {
     /// # Errors
     /// Returns an error if `target` is unreachable, or [`io::ErrorKind::PermissionDenied`] with its
     /// reason if it declines.
-    pub async fn hand_over(
+    pub async fn request_leader_transfer(
         &self,
         target: RaftId,
         cluster_id: &str,

@@ -55,7 +55,7 @@ impl<T: Transport> Dialer<T> {
 
         let permit = self.handshakes[lane as usize].acquire().await.map_err(io::Error::other)?;
         let mut handshake =
-            pin!(within(timing.handshake_timeout(), self.tls.call(stream, address)));
+            pin!(within(timing.handshake_timeout(), self.tls.connect(stream, address)));
         // A frozen peer accepts TCP connections but never replies. Its handshake continues without
         // the permit, so that it does not keep this node from reaching healthy peers.
         let early = timeout(timing.handshake_slot(), &mut handshake).await;
@@ -66,7 +66,7 @@ impl<T: Transport> Dialer<T> {
         };
 
         let keepalive =
-            if lane == Lane::Prompt { timing.control_keepalive() } else { timing.keepalive() };
+            if lane == Lane::Control { timing.control_keepalive() } else { timing.keepalive() };
         let http2 = Builder::new(TokioExecutor::new())
             .timer(TokioTimer::new())
             .keep_alive_interval(keepalive.interval)

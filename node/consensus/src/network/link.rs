@@ -120,8 +120,8 @@ impl Link {
             state.attempt = None;
             state.connection = result.as_ref().ok().cloned();
         }
-        if result.is_ok() && self.lane == Lane::Prompt {
-            peers.retry_lanes(self.target, |lane| lane != Lane::Prompt);
+        if result.is_ok() && self.lane == Lane::Control {
+            peers.retry_lanes(self.target, |lane| lane != Lane::Control);
         }
         Ok(result?)
     }

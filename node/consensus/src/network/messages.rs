@@ -7,7 +7,7 @@ use quoris_proto::messages as wire;
 
 use super::admin::rpc_error;
 use super::peers::Peers;
-use crate::bus::Interests;
+use crate::bus::InterestStream;
 use crate::types::RaftId;
 
 impl Peers {
@@ -16,19 +16,19 @@ impl Peers {
     ///
     /// # Errors
     /// Returns an error if `target` is unreachable or rejects the stream.
-    pub async fn converse(
+    pub async fn open_pubsub_stream(
         &self,
         (me, target): (RaftId, RaftId),
         cluster_id: &str,
-        parcels: impl Stream<Item = wire::Parcel> + Send + 'static,
-    ) -> io::Result<Interests> {
+        batches: impl Stream<Item = wire::Parcel> + Send + 'static,
+    ) -> io::Result<InterestStream> {
         let cluster_id = cluster_id.to_owned();
         let introduction = Some(wire::Introduction { cluster_id, from: me, to: target });
         let first = wire::Parcel { introduction, ..wire::Parcel::default() };
-        let outbound = stream::once(std::future::ready(first)).chain(parcels);
-        let answer = self.messages(target)?.converse(outbound).await;
-        let answer = answer.map_err(|status| rpc_error(&status))?;
-        let interests = answer.into_inner();
+        let outbound = stream::once(std::future::ready(first)).chain(batches);
+        let response = self.messages(target)?.converse(outbound).await;
+        let response = response.map_err(|status| rpc_error(&status))?;
+        let interests = response.into_inner();
         let interests = interests.take_while(|one| std::future::ready(one.is_ok()));
         Ok(interests.filter_map(|one| std::future::ready(one.ok())).boxed_local())
     }

@@ -7,7 +7,7 @@ use quoris_proto::migration as wire;
 
 use super::admin::rpc_error;
 use super::peers::Peers;
-use crate::bus::Receipts;
+use crate::bus::ChunkAckStream;
 
 impl Peers {
     /// Opens a stream for one attempt of a migration job and sends `chunks` on it. Returns the
@@ -15,18 +15,18 @@ impl Peers {
     ///
     /// # Errors
     /// Returns an error if the target is unreachable or rejects the stream.
-    pub async fn transfer(
+    pub async fn open_migration_stream(
         &self,
         opening: wire::Opening,
-        parcels: impl Stream<Item = wire::Parcel> + Send + 'static,
-    ) -> io::Result<Receipts> {
+        chunks: impl Stream<Item = wire::Parcel> + Send + 'static,
+    ) -> io::Result<ChunkAckStream> {
         let target = opening.to;
         let first = wire::Parcel { opening: Some(opening), ..wire::Parcel::default() };
-        let outbound = stream::once(std::future::ready(first)).chain(parcels);
-        let answer = self.migration(target)?.transfer(outbound).await;
-        let answer = answer.map_err(|status| rpc_error(&status))?;
-        let receipts = answer.into_inner();
-        let receipts = receipts.take_while(|one| std::future::ready(one.is_ok()));
-        Ok(receipts.filter_map(|one| std::future::ready(one.ok())).boxed_local())
+        let outbound = stream::once(std::future::ready(first)).chain(chunks);
+        let response = self.migration(target)?.transfer(outbound).await;
+        let response = response.map_err(|status| rpc_error(&status))?;
+        let acks = response.into_inner();
+        let acks = acks.take_while(|one| std::future::ready(one.is_ok()));
+        Ok(acks.filter_map(|one| std::future::ready(one.ok())).boxed_local())
     }
 }

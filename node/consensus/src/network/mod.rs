@@ -5,10 +5,10 @@ mod dial;
 mod link;
 mod messages;
 mod migration;
-mod pace;
+mod pacer;
 pub(crate) mod peers;
-pub(crate) mod pieces;
-mod pipe;
+pub(crate) mod chunking;
+mod append_stream;
 pub(crate) mod snapshot;
 
 use std::future::{Future, poll_fn};
@@ -29,21 +29,21 @@ use openraft::{EmptyNode, OptionalSend, RaftNetworkFactory, RaftNetworkV2};
 use quoris_proto::raft as wire;
 use tonic::Status;
 
-use self::pace::Pace;
+use self::pacer::Pacer;
 use self::peers::{Lane, Peers};
-pub(crate) use self::pipe::AckRecorder;
-use self::pipe::Pipe;
+pub(crate) use self::append_stream::AckRecorder;
+use self::append_stream::AppendStream;
 use crate::codec;
-use crate::group::compact::Stragglers;
-use crate::image::Image;
+use crate::group::compact::ReplicationCutoff;
+use crate::snapshot_store::SnapshotData;
 use crate::integrity::ViewSource;
 use crate::lease::Lease;
-use crate::log::Reach;
+use crate::log::LogBounds;
 use crate::types::{GroupId, RaftId, TypeConfig, Vote};
-use crate::way::{Station, Way};
-use crate::world::Offload;
+use crate::timeline::{Stage, EntryTimeline};
+use crate::env::Offload;
 
-pub(crate) type Snapshot = openraft::alias::SnapshotOf<TypeConfig, Image>;
+pub(crate) type Snapshot = openraft::alias::SnapshotOf<TypeConfig, SnapshotData>;
 type RpcError = RPCError<TypeConfig>;
 type Appended = Result<StreamAppendResult<TypeConfig>, RpcError>;
 
@@ -58,9 +58,9 @@ pub(crate) struct NetworkFactory {
     pub(crate) acks: AckRecorder,
     /// Where snapshot files are read.
     pub(crate) offload: Offload,
-    pub(crate) reach: Reach,
-    pub(crate) way: Way,
-    pub(crate) stragglers: Stragglers,
+    pub(crate) log_bounds: LogBounds,
+    pub(crate) timeline: EntryTimeline,
+    pub(crate) cutoff: ReplicationCutoff,
     pub(crate) views: ViewSource,
 }
 
@@ -82,7 +82,7 @@ impl RaftNetworkFactory<TypeConfig> for NetworkFactory {
             from: self.me,
             to: target,
         };
-        Network { target, route, ours: self.clone(), pipe: Mutex::new(None), lane: Lane::Prompt }
+        Network { target, route, factory: self.clone(), stream: Mutex::new(None), lane: Lane::Control }
     }
 }
 
@@ -90,27 +90,27 @@ impl RaftNetworkFactory<TypeConfig> for NetworkFactory {
 pub(crate) struct Network {
     target: RaftId,
     route: wire::Route,
-    ours: NetworkFactory,
+    factory: NetworkFactory,
     /// Never locked. The mutex only makes the network `Sync`, which openraft requires and a pending
     /// call is not.
-    pipe: Mutex<Option<Pipe>>,
+    stream: Mutex<Option<AppendStream>>,
     /// The lane on which `stream` was opened.
     lane: Lane,
 }
 
 impl Network {
-    fn pipe(&mut self, lane: Lane) -> Result<&mut Pipe, RpcError> {
-        let pipe = self.pipe.get_mut().expect("never locked");
-        if pipe.is_none() || self.lane != lane {
-            let client = self.ours.peers.raft(self.target, lane).map_err(unreachable)?;
-            *pipe = Some(Pipe::open(client, self.target, self.ours.acks.clone()));
+    fn append_stream(&mut self, lane: Lane) -> Result<&mut AppendStream, RpcError> {
+        let appends = self.stream.get_mut().expect("never locked");
+        if appends.is_none() || self.lane != lane {
+            let client = self.factory.peers.raft(self.target, lane).map_err(unreachable)?;
+            *appends = Some(AppendStream::open(client, self.target, self.factory.acks.clone()));
             self.lane = lane;
         }
-        Ok(pipe.as_mut().expect("opened just now"))
+        Ok(appends.as_mut().expect("opened just now"))
     }
 
-    fn close_pipe(&mut self) {
-        *self.pipe.get_mut().expect("never locked") = None;
+    fn close_stream(&mut self) {
+        *self.stream.get_mut().expect("never locked") = None;
     }
 
     fn vote_request(&self, request: &VoteRequest<TypeConfig>) -> wire::VoteRequest {
@@ -143,15 +143,15 @@ fn vote_response(reply: wire::VoteReply) -> Result<VoteResponse<TypeConfig>, Rpc
 struct Session<'a, S> {
     network: &'a mut Network,
     input: Option<S>,
-    pace: Pace,
+    pacer: Pacer,
     /// The first index that the follower is not known to have. `None` before the first request.
-    wants: Option<u64>,
-    over: bool,
+    next_index: Option<u64>,
+    is_done: bool,
 }
 
 enum Event {
     /// The entries that the follower needs next are about to be purged.
-    LeftBehind,
+    CutOff,
     Reply(Result<StreamAppendResult<TypeConfig>, Status>),
     Request(Option<AppendEntriesRequest<TypeConfig>>),
 }
@@ -161,27 +161,27 @@ where
     S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + Unpin + 'static,
 {
     async fn next(mut self) -> Option<(Appended, Self)> {
-        if self.over {
+        if self.is_done {
             return None;
         }
         let result = match self.exchange().await? {
             Ok(result) => {
                 if let Ok(matched) = &result {
                     if let Some(last) = matched {
-                        let station = Station::Followed(self.network.target);
-                        self.network.ours.way.passed(station, last.index);
+                        let stage = Stage::Replicated(self.network.target);
+                        self.network.factory.timeline.record(stage, last.index);
                     }
-                    self.wants = Some(matched.map_or(0, |it| it.index + 1));
+                    self.next_index = Some(matched.map_or(0, |it| it.index + 1));
                 } else {
                     // The follower closes the stream after a rejection.
-                    self.network.close_pipe();
-                    self.over = true;
+                    self.network.close_stream();
+                    self.is_done = true;
                 }
                 Ok(result)
             }
             Err(status) => {
-                self.network.close_pipe();
-                self.over = true;
+                self.network.close_stream();
+                self.is_done = true;
                 Err(failed(&status))
             }
         };
@@ -190,34 +190,34 @@ where
 
     /// Sends requests until a reply arrives. Returns `None` once all requests have been answered.
     async fn exchange(&mut self) -> Option<Result<StreamAppendResult<TypeConfig>, Status>> {
-        let Network { pipe, route, ours, lane, .. } = &mut *self.network;
-        let pipe = pipe.get_mut().expect("never locked").as_mut()?;
+        let Network { stream: pipe, route, factory: ours, lane, .. } = &mut *self.network;
+        let appends = pipe.get_mut().expect("never locked").as_mut()?;
         loop {
-            if self.input.is_none() && !pipe.is_busy() {
+            if self.input.is_none() && !appends.is_busy() {
                 return None;
             }
             // Heartbeats do not read the log, so the cutoff does not apply.
-            let wants = self.wants.filter(|_| *lane == Lane::Entries);
-            let left = pin!(ours.stragglers.include(wants));
-            match next_event(left, pipe, self.input.as_mut(), &mut self.pace).await {
-                Event::LeftBehind => {
+            let wants = self.next_index.filter(|_| *lane == Lane::Entries);
+            let cut_off = pin!(ours.cutoff.passed(wants));
+            match next_event(cut_off, appends, self.input.as_mut(), &mut self.pacer).await {
+                Event::CutOff => {
                     let reason = "the follower is lagging and blocks log purging";
                     return Some(Err(Status::aborted(reason)));
                 }
                 Event::Reply(reply) => return Some(reply),
                 Event::Request(Some(request)) => {
                     let next = request.prev_log_id.map_or(0, |it| it.index + 1);
-                    if *lane == Lane::Entries && ours.reach.is_purged(next) {
+                    if *lane == Lane::Entries && ours.log_bounds.is_purged(next) {
                         return Some(Err(Status::aborted("the entries that the follower needs have been purged")));
                     }
-                    self.pace.sent(&request);
-                    self.wants.get_or_insert(next);
+                    self.pacer.on_sent(&request);
+                    self.next_index.get_or_insert(next);
                     let vote = request.vote;
                     let view = || ours.leader_view(&vote, route.to);
-                    if let Err(status) = pipe.send(request, route, view) {
+                    if let Err(status) = appends.send(request, route, view) {
                         return Some(Err(status));
                     }
-                    if pipe.is_catching_up() {
+                    if appends.is_catching_up() {
                         // Reading a whole window from the segments without yielding would delay
                         // clients.
                         tokio::task::yield_now().await;
@@ -230,30 +230,30 @@ where
 }
 
 async fn next_event<S>(
-    mut left: Pin<&mut impl Future<Output = ()>>,
-    pipe: &mut Pipe,
+    mut cut_off: Pin<&mut impl Future<Output = ()>>,
+    appends: &mut AppendStream,
     mut input: Option<&mut S>,
-    pace: &mut Pace,
+    pacer: &mut Pacer,
 ) -> Event
 where
     S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin,
 {
-    let (has_room, is_busy) = (pipe.has_room(), pipe.is_busy());
-    let mut reply = pin!(pipe.reply());
+    let (has_room, is_busy) = (appends.has_room(), appends.is_busy());
+    let mut reply = pin!(appends.reply());
     let event = poll_fn(|cx| {
-        if left.as_mut().poll(cx).is_ready() {
-            return Poll::Ready(Event::LeftBehind);
+        if cut_off.as_mut().poll(cx).is_ready() {
+            return Poll::Ready(Event::CutOff);
         }
         if let Poll::Ready(reply) = reply.as_mut().poll(cx) {
             return Poll::Ready(Event::Reply(reply));
         }
         if let Some(input) = &mut input
             && has_room
-            && pace.poll_turn(cx, is_busy)
+            && pacer.should_poll(cx, is_busy)
         {
             match input.poll_next_unpin(cx) {
                 Poll::Ready(request) => return Poll::Ready(Event::Request(request)),
-                Poll::Pending => pace.asked(),
+                Poll::Pending => pacer.on_pending(),
             }
         }
         Poll::Pending
@@ -262,7 +262,7 @@ where
 }
 
 impl RaftNetworkV2<TypeConfig> for Network {
-    type SnapshotData = Image;
+    type SnapshotData = SnapshotData;
 
     async fn append_entries(
         &mut self,
@@ -288,17 +288,17 @@ impl RaftNetworkV2<TypeConfig> for Network {
         // The sessions of openraft's heartbeat task have exactly one request. A heartbeat that is
         // not recognized this way would only be queued behind entries.
         let is_single = input.size_hint().1 == Some(1);
-        let lane = if is_single { Lane::Prompt } else { Lane::Entries };
+        let lane = if is_single { Lane::Control } else { Lane::Entries };
         Box::pin(async move {
-            match self.pipe(lane) {
-                Ok(pipe) => pipe.begin_session(),
+            match self.append_stream(lane) {
+                Ok(appends) => appends.begin_session(),
                 // openraft backs off only while it is polled for a request, so take one before
                 // failing.
                 Err(error) => return Ok(input.take(1).map(move |_| Err(error.clone())).boxed()),
             }
-            let pace = Pace::new(self.ours.reach.clone());
+            let pacer = Pacer::new(self.factory.log_bounds.clone());
             let session =
-                Session { network: self, input: Some(input), pace, wants: None, over: false };
+                Session { network: self, input: Some(input), pacer, next_index: None, is_done: false };
             Ok(stream::unfold(session, Session::next).boxed())
         })
     }
@@ -309,7 +309,7 @@ impl RaftNetworkV2<TypeConfig> for Network {
         _option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RpcError> {
         let message = self.vote_request(&request);
-        let mut client = self.ours.peers.raft(self.target, Lane::Prompt).map_err(unreachable)?;
+        let mut client = self.factory.peers.raft(self.target, Lane::Control).map_err(unreachable)?;
         let reply = client.vote(message).await;
         vote_response(reply.map_err(|status| failed(&status))?.into_inner())
     }
@@ -320,7 +320,7 @@ impl RaftNetworkV2<TypeConfig> for Network {
         _option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RpcError> {
         let message = self.vote_request(&request);
-        let mut client = self.ours.peers.raft(self.target, Lane::Prompt).map_err(unreachable)?;
+        let mut client = self.factory.peers.raft(self.target, Lane::Control).map_err(unreachable)?;
         let reply = client.pre_vote(message).await;
         vote_response(reply.map_err(|status| failed(&status))?.into_inner())
     }
@@ -332,17 +332,17 @@ impl RaftNetworkV2<TypeConfig> for Network {
         cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         _option: RPCOption,
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
-        let mut client = self.ours.peers.raft(self.target, Lane::Bulk).map_err(unreachable)?;
+        let mut client = self.factory.peers.raft(self.target, Lane::Snapshots).map_err(unreachable)?;
         let unreadable = |error: io::Error| StreamingError::Unreachable(Unreachable::new(&error));
         let mut header =
             snapshot::header(self.route.clone(), Some(&vote), &snapshot).map_err(unreadable)?;
-        header.view = self.ours.leader_view(&vote, self.target);
-        let image = snapshot.snapshot;
-        let offload = self.ours.offload;
+        header.view = self.factory.leader_view(&vote, self.target);
+        let data = snapshot.snapshot;
+        let offload = self.factory.offload;
         let send = async {
             let found = client.find_snapshot(header.clone()).await?;
             header.offset = found.into_inner().received;
-            client.install_snapshot(snapshot::chunks(header, image, offload)).await
+            client.install_snapshot(snapshot::chunks(header, data, offload)).await
         };
         let reply = tokio::select! {
             reply = send => reply,
@@ -360,14 +360,14 @@ impl RaftNetworkV2<TypeConfig> for Network {
         _option: RPCOption,
     ) -> Result<TransferLeaderResponse<TypeConfig>, RpcError> {
         // However the transfer was started, this request releases the followers from their leases.
-        self.ours.lease.revoke();
+        self.factory.lease.revoke();
         let message = wire::TransferLeaderRequest {
             route: Some(self.route.clone()),
             from_leader: Some(codec::vote_to_wire(request.from_leader())),
             to_node: *request.to_node_id(),
             last: request.last_log_id().copied().map(codec::log_id_to_wire),
         };
-        let mut client = self.ours.peers.raft(self.target, Lane::Prompt).map_err(unreachable)?;
+        let mut client = self.factory.peers.raft(self.target, Lane::Control).map_err(unreachable)?;
         let reply = client.transfer_leader(message).await;
         let reply = reply.map_err(|status| failed(&status))?.into_inner();
         if reply.accepted {
@@ -377,7 +377,7 @@ impl RaftNetworkV2<TypeConfig> for Network {
     }
 
     fn backoff(&self) -> Option<Backoff> {
-        let mut backoff = self.ours.peers.retry_backoff();
+        let mut backoff = self.factory.peers.retry_backoff();
         Some(Backoff::new(std::iter::repeat_with(move || backoff.next_delay())))
     }
 }

@@ -21,7 +21,7 @@ use tonic::service::interceptor::InterceptedService;
 use super::dial::{Dial, Dialer};
 use super::link::{Channel, Link};
 use crate::bus::{Credentials, Secret};
-use crate::runtime::Scope;
+use crate::runtime::RngScope;
 use crate::timing::Timing;
 use crate::tls::BusTls;
 use crate::transport::{AddressBook, Transport};
@@ -39,11 +39,11 @@ pub(crate) const FRAME_BYTES: u32 = 256 << 10;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Lane {
     /// Votes, heartbeats and other small RPCs.
-    Prompt,
+    Control,
     /// Log replication.
     Entries,
-    Bulk,
-    Messages,
+    Snapshots,
+    PubSub,
     /// Slot migration.
     Migration,
 }
@@ -53,7 +53,7 @@ impl Lane {
 }
 
 /// A channel to a peer that adds this node's credentials to every call.
-pub(crate) type Way = InterceptedService<Channel, Credentials>;
+pub(crate) type AuthChannel = InterceptedService<Channel, Credentials>;
 
 /// Client for calls to the other nodes. Cheap to clone.
 #[derive(Clone)]
@@ -68,7 +68,7 @@ struct Inner {
     dialer: Arc<dyn Dial>,
     timing: Timing,
     /// Seeds the jitter of backoffs.
-    scope: Scope,
+    scope: RngScope,
     links: Mutex<BTreeMap<RaftId, BTreeMap<Lane, Arc<Link>>>>,
 }
 
@@ -91,13 +91,13 @@ impl Peers {
             book,
             is_tentative: false,
             timing,
-            scope: Scope::new(seed),
+            scope: RngScope::new(seed),
             links: Mutex::default(),
         }))
     }
 
     /// Returns a client for the same peers with its own connections, for use in another runtime.
-    pub(crate) fn apart(&self) -> Self {
+    pub(crate) fn with_new_connections(&self) -> Self {
         self.with_book(Arc::clone(&self.0.book), false)
     }
 
@@ -137,7 +137,7 @@ impl Peers {
 
     /// A new seed for a [`Backoff`].
     pub fn seed(&self) -> u64 {
-        self.0.scope.draw()
+        self.0.scope.next_seed()
     }
 
     /// A freshly seeded [`Timing::retry_backoff`].
@@ -172,25 +172,25 @@ impl Peers {
         answer.is_err_and(|error| error.kind() == io::ErrorKind::ConnectionRefused)
     }
 
-    pub(crate) fn raft(&self, target: RaftId, lane: Lane) -> io::Result<RaftClient<Way>> {
-        Ok(RaftClient::with_origin(self.way(target, lane)?, origin())
+    pub(crate) fn raft(&self, target: RaftId, lane: Lane) -> io::Result<RaftClient<AuthChannel>> {
+        Ok(RaftClient::with_origin(self.channel(target, lane)?, origin())
             .max_decoding_message_size(MESSAGE_BYTES_MAX)
             .max_encoding_message_size(MESSAGE_BYTES_MAX))
     }
 
-    pub(crate) fn admin(&self, target: RaftId) -> io::Result<AdminClient<Way>> {
-        Ok(AdminClient::with_origin(self.way(target, Lane::Prompt)?, origin())
+    pub(crate) fn admin(&self, target: RaftId) -> io::Result<AdminClient<AuthChannel>> {
+        Ok(AdminClient::with_origin(self.channel(target, Lane::Control)?, origin())
             .max_decoding_message_size(MESSAGE_BYTES_MAX)
             .max_encoding_message_size(MESSAGE_BYTES_MAX))
     }
 
-    pub(super) fn messages(&self, target: RaftId) -> io::Result<MessagesClient<Way>> {
-        let client = MessagesClient::with_origin(self.way(target, Lane::Messages)?, origin());
+    pub(super) fn messages(&self, target: RaftId) -> io::Result<MessagesClient<AuthChannel>> {
+        let client = MessagesClient::with_origin(self.channel(target, Lane::PubSub)?, origin());
         Ok(client.max_decoding_message_size(MESSAGE_BYTES_MAX))
     }
 
-    pub(super) fn migration(&self, target: RaftId) -> io::Result<MigrationClient<Way>> {
-        Ok(MigrationClient::with_origin(self.way(target, Lane::Migration)?, origin())
+    pub(super) fn migration(&self, target: RaftId) -> io::Result<MigrationClient<AuthChannel>> {
+        Ok(MigrationClient::with_origin(self.channel(target, Lane::Migration)?, origin())
             .max_encoding_message_size(MESSAGE_BYTES_MAX))
     }
 
@@ -205,7 +205,7 @@ impl Peers {
         self.0.dialer.dial(address, lane).await
     }
 
-    fn way(&self, target: RaftId, lane: Lane) -> io::Result<Way> {
+    fn channel(&self, target: RaftId, lane: Lane) -> io::Result<AuthChannel> {
         self.address(target)?;
         let mut links = self.0.links.lock().expect("no panic while held");
         let new_link = || Arc::new(Link::new(target, lane, self.background_backoff()));

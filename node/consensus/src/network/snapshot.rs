@@ -9,9 +9,9 @@ use quoris_proto::raft::snapshot_chunk::Part;
 
 use super::Snapshot;
 use crate::codec;
-use crate::image::Image;
+use crate::snapshot_store::SnapshotData;
 use crate::types::Vote;
-use crate::world::Offload;
+use crate::env::Offload;
 
 /// Small enough for many to fit the stream's window.
 const CHUNK_BYTES: usize = 256 << 10;
@@ -41,15 +41,15 @@ pub(crate) fn header(
 /// early, which the receiver detects from the size.
 pub(crate) fn chunks(
     header: wire::SnapshotHeader,
-    image: Image,
+    snapshot: SnapshotData,
     offload: Offload,
 ) -> impl Stream<Item = wire::SnapshotChunk> + Send + 'static {
-    let reads = stream::unfold((image, header.offset), move |(image, offset)| async move {
-        let read = offload.run(move || (image.chunk(offset), image)).await;
+    let reads = stream::unfold((snapshot, header.offset), move |(snapshot, offset)| async move {
+        let read = offload.run(move || (snapshot.chunk(offset), snapshot)).await;
         match read {
-            Ok((Ok(read), image)) if !read.is_empty() => {
+            Ok((Ok(read), snapshot)) if !read.is_empty() => {
                 let offset = offset + read.len() as u64;
-                Some((pieces(read), (image, offset)))
+                Some((split_chunks(read), (snapshot, offset)))
             }
             Ok((Ok(_), _)) => None,
             Ok((Err(error), _)) | Err(error) => {
@@ -63,7 +63,7 @@ pub(crate) fn chunks(
     parts.map(|part| wire::SnapshotChunk { part: Some(part) })
 }
 
-fn pieces(mut read: Bytes) -> Vec<Bytes> {
+fn split_chunks(mut read: Bytes) -> Vec<Bytes> {
     let mut pieces = Vec::with_capacity(read.len().div_ceil(CHUNK_BYTES));
     while !read.is_empty() {
         pieces.push(read.split_to(CHUNK_BYTES.min(read.len())));

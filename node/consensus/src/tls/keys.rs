@@ -27,9 +27,9 @@ use crate::bus::Secret;
 /// HKDF label. Any other use of the secret must use a different one.
 const LABEL: &[u8] = b"quoris bus ed25519 1";
 /// Error for a peer that presents a different key.
-const WRONG: &str = "the cluster secret is wrong";
+const WRONG_SECRET: &str = "the cluster secret is wrong";
 /// The PKCS #8 prefix of a 32-byte Ed25519 key (RFC 8410).
-const KEY_HEAD: [u8; 16] = [0x30, 0x2e, 2, 1, 0, 0x30, 5, 6, 3, 0x2b, 0x65, 0x70, 4, 0x22, 4, 0x20];
+const PKCS8_PREFIX: [u8; 16] = [0x30, 0x2e, 2, 1, 0, 0x30, 5, 6, 3, 0x2b, 0x65, 0x70, 4, 0x22, 4, 0x20];
 
 /// Mutual TLS configurations for both ends of a connection.
 #[derive(Clone)]
@@ -46,7 +46,7 @@ impl BusKeys {
         let provider = Arc::new(provider());
         let key = shared_key(secret);
         let public_key = key.cert[0].clone();
-        let verifier = Arc::new(Knowing { public_key, provider: Arc::clone(&provider) });
+        let verifier = Arc::new(PinnedKeyVerifier { public_key, provider: Arc::clone(&provider) });
         let client = ClientConfig::builder_with_provider(Arc::clone(&provider))
             .with_protocol_versions(&[&TLS13])
             .expect("its ciphers are those of TLS 1.3");
@@ -84,8 +84,8 @@ fn provider() -> CryptoProvider {
 
 fn shared_key(secret: &Secret) -> Arc<CertifiedKey> {
     let mut pkcs8 = [0; 48];
-    let (head, seed) = pkcs8.split_at_mut(KEY_HEAD.len());
-    head.copy_from_slice(&KEY_HEAD);
+    let (head, seed) = pkcs8.split_at_mut(PKCS8_PREFIX.len());
+    head.copy_from_slice(&PKCS8_PREFIX);
     let secret = Hkdf::<Sha256>::new(None, secret.reveal().as_bytes());
     secret.expand(LABEL, seed).expect("32 bytes are not too many");
     let key = ring::sign::any_eddsa_type(&PrivatePkcs8KeyDer::from(&pkcs8[..]));
@@ -97,15 +97,15 @@ fn shared_key(secret: &Secret) -> Arc<CertifiedKey> {
 
 /// Accepts only peers that hold the key derived from the cluster secret.
 #[derive(Debug)]
-struct Knowing {
+struct PinnedKeyVerifier {
     public_key: CertificateDer<'static>,
     provider: Arc<CryptoProvider>,
 }
 
-impl Knowing {
-    fn check_key(&self, shown: &CertificateDer<'_>) -> Result<(), Error> {
-        let is_ours = *shown == self.public_key;
-        is_ours.then_some(()).ok_or_else(|| Error::General(WRONG.to_owned()))
+impl PinnedKeyVerifier {
+    fn check_key(&self, presented: &CertificateDer<'_>) -> Result<(), Error> {
+        let is_ours = *presented == self.public_key;
+        is_ours.then_some(()).ok_or_else(|| Error::General(WRONG_SECRET.to_owned()))
     }
 
     fn check_signature(
@@ -120,16 +120,16 @@ impl Knowing {
     }
 }
 
-impl ServerCertVerifier for Knowing {
+impl ServerCertVerifier for PinnedKeyVerifier {
     fn verify_server_cert(
         &self,
-        shown: &CertificateDer<'_>,
+        presented: &CertificateDer<'_>,
         _: &[CertificateDer<'_>],
         _: &ServerName<'_>,
         _: &[u8],
         _: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        self.check_key(shown).map(|()| ServerCertVerified::assertion())
+        self.check_key(presented).map(|()| ServerCertVerified::assertion())
     }
 
     fn verify_tls12_signature(
@@ -159,18 +159,18 @@ impl ServerCertVerifier for Knowing {
     }
 }
 
-impl ClientCertVerifier for Knowing {
+impl ClientCertVerifier for PinnedKeyVerifier {
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
         &[]
     }
 
     fn verify_client_cert(
         &self,
-        shown: &CertificateDer<'_>,
+        presented: &CertificateDer<'_>,
         _: &[CertificateDer<'_>],
         _: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        self.check_key(shown).map(|()| ClientCertVerified::assertion())
+        self.check_key(presented).map(|()| ClientCertVerified::assertion())
     }
 
     fn verify_tls12_signature(

@@ -25,15 +25,15 @@ use tokio::task::JoinSet;
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
 pub(crate) use self::keys::BusKeys;
-pub(crate) use self::wire::Wire;
-use self::wire::{Opened, Revocation};
+pub(crate) use self::wire::BusStream;
+use self::wire::{Peeked, Revocation};
 use crate::bus::Secret;
-use crate::world::Offload;
+use crate::env::Offload;
 
 /// The first byte of a TLS connection. An HTTP/2 preface never starts with it.
 const HANDSHAKE: u8 = 0x16;
 /// Maximum number of peers for which a handshake failure is remembered as logged.
-const NAMED_MAX: usize = 256;
+const WARNED_PEERS_MAX: usize = 256;
 
 /// Whether connections between nodes are encrypted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -57,9 +57,9 @@ struct Inner {
     /// The outgoing connections, which are closed when `encryption` changes.
     outgoing: Mutex<Vec<Weak<Revocation>>>,
     offload: Offload,
-    thread: OnceLock<Option<Thread>>,
+    thread: OnceLock<Option<HandshakeThread>>,
     /// Peers whose handshake failure has been logged.
-    named: Mutex<BTreeSet<String>>,
+    warned_peers: Mutex<BTreeSet<String>>,
 }
 
 impl BusTls {
@@ -71,7 +71,7 @@ impl BusTls {
             outgoing: Mutex::default(),
             offload,
             thread: OnceLock::new(),
-            named: Mutex::default(),
+            warned_peers: Mutex::default(),
         }))
     }
 
@@ -93,29 +93,29 @@ impl BusTls {
 
     /// Performs the client handshake on `stream`, if encryption is enabled. `address` is used for
     /// logging.
-    pub(crate) async fn call<S: Stream>(&self, stream: S, address: &str) -> io::Result<Wire<S>> {
-        let called = self.try_call(stream).await;
-        self.note(address, called.as_ref().err(), "connect with TLS");
-        called
+    pub(crate) async fn connect<S: Stream>(&self, stream: S, address: &str) -> io::Result<BusStream<S>> {
+        let result = self.try_connect(stream).await;
+        self.log_handshake_result(address, result.as_ref().err(), "connect with TLS");
+        result
     }
 
-    async fn try_call<S: Stream>(&self, stream: S) -> io::Result<Wire<S>> {
+    async fn try_connect<S: Stream>(&self, stream: S) -> io::Result<BusStream<S>> {
         let revocation = Arc::new(Revocation::default());
         {
             let mut outgoing = self.0.outgoing.lock().expect("no panic while held");
             outgoing.retain(|connection| connection.strong_count() > 0);
             outgoing.push(Arc::downgrade(&revocation));
         }
-        let opened = Opened::new(stream, None);
+        let opened = Peeked::new(stream, None);
         let keys = self.0.keys.as_ref().filter(|_| self.encryption() != Encryption::Off);
         let wire = match keys {
-            None => Wire::plain(opened),
+            None => BusStream::plain(opened),
             Some(keys) => {
                 let connector = TlsConnector::from(Arc::clone(&keys.client));
                 // The name is not checked: the key proves cluster membership, and each call names
                 // its target.
                 let name = ServerName::try_from("node").expect("it is a name");
-                Wire::encrypted(self.aside(connector.connect(name, opened)).await?.into())
+                BusStream::encrypted(self.run_handshake(connector.connect(name, opened)).await?.into())
             }
         };
         Ok(wire.revocable(revocation))
@@ -123,61 +123,61 @@ impl BusTls {
 
     /// Accepts a TLS or plaintext connection. Returns `None` if it is rejected. The accept loop
     /// enforces the timeout.
-    pub(crate) async fn answer<S: Stream>(&self, stream: S, from: IpAddr) -> Option<Wire<S>> {
-        let answered = self.try_answer(stream).await;
-        self.note(&from.to_string(), answered.as_ref().err(), "accept");
-        answered.ok()
+    pub(crate) async fn accept<S: Stream>(&self, stream: S, from: IpAddr) -> Option<BusStream<S>> {
+        let result = self.try_accept(stream).await;
+        self.log_handshake_result(&from.to_string(), result.as_ref().err(), "accept");
+        result.ok()
     }
 
     /// Logs a handshake failure once per peer, until a handshake with it succeeds. Broken
     /// connections are not logged.
-    fn note(&self, peer: &str, error: Option<&io::Error>, doing: &str) {
-        let mut named = self.0.named.lock().expect("no panic while held");
+    fn log_handshake_result(&self, peer: &str, error: Option<&io::Error>, operation: &str) {
+        let mut warned = self.0.warned_peers.lock().expect("no panic while held");
         match error {
             None => {
-                named.remove(peer);
+                warned.remove(peer);
             }
             Some(error) if error.kind() == io::ErrorKind::InvalidData => {
-                if named.len() < NAMED_MAX && named.insert(peer.to_owned()) {
-                    tracing::warn!(peer, operation = doing, %error, "cluster bus handshake failed; unless one of the nodes is joining, check that cluster-secret-file and tls-cluster match");
+                if warned.len() < WARNED_PEERS_MAX && warned.insert(peer.to_owned()) {
+                    tracing::warn!(peer, operation = operation, %error, "cluster bus handshake failed; unless one of the nodes is joining, check that cluster-secret-file and tls-cluster match");
                 }
             }
             Some(_) => {}
         }
     }
 
-    async fn try_answer<S: Stream>(&self, mut stream: S) -> io::Result<Wire<S>> {
+    async fn try_accept<S: Stream>(&self, mut stream: S) -> io::Result<BusStream<S>> {
         let first = stream.read_u8().await?;
-        let opened = Opened::new(stream, Some(first));
+        let opened = Peeked::new(stream, Some(first));
         if first != HANDSHAKE {
             let is_refused = self.encryption() == Encryption::Required;
             let refused = "the peer did not use TLS";
             let refused = || io::Error::new(io::ErrorKind::InvalidData, refused);
-            return if is_refused { Err(refused()) } else { Ok(Wire::plain(opened)) };
+            return if is_refused { Err(refused()) } else { Ok(BusStream::plain(opened)) };
         }
         let keys = self.0.keys.as_ref();
         let keys = keys.ok_or_else(|| io::Error::other("this node has no cluster secret"))?;
         let acceptor = TlsAcceptor::from(Arc::clone(&keys.server));
-        Ok(Wire::encrypted(self.aside(acceptor.accept(opened)).await?.into()))
+        Ok(BusStream::encrypted(self.run_handshake(acceptor.accept(opened)).await?.into()))
     }
 
     /// Runs a handshake on the handshake thread, which is started on first use.
-    async fn aside<T: Send + 'static>(
+    async fn run_handshake<T: Send + 'static>(
         &self,
         work: impl Future<Output = io::Result<T>> + Send + 'static,
     ) -> io::Result<T> {
         let thread = self.0.thread.get_or_init(|| match self.0.offload {
             Offload::Inline => None,
-            Offload::Threads => Thread::start()
+            Offload::Threads => HandshakeThread::start()
                 .inspect_err(|error| tracing::error!(%error, "failed to start the handshake thread"))
                 .ok(),
         });
         match thread {
             Some(thread) => {
                 // Dropping the `JoinSet` aborts the handshake.
-                let mut working = JoinSet::new();
-                working.spawn_on(work, &thread.runtime);
-                working.join_next().await.expect("there is one")?
+                let mut task = JoinSet::new();
+                task.spawn_on(work, &thread.runtime);
+                task.join_next().await.expect("there is one")?
             }
             None => work.await,
         }
@@ -190,12 +190,12 @@ pub(crate) trait Stream: AsyncRead + AsyncWrite + Send + Unpin + 'static {}
 impl<S: AsyncRead + AsyncWrite + Send + Unpin + 'static> Stream for S {}
 
 /// A thread with its own runtime, which stops when this is dropped.
-struct Thread {
+struct HandshakeThread {
     runtime: Handle,
     _running: oneshot::Sender<()>,
 }
 
-impl Thread {
+impl HandshakeThread {
     #[expect(clippy::disallowed_methods, reason = "the handshake thread is spawned here")]
     fn start() -> io::Result<Self> {
         let runtime = tokio::runtime::Builder::new_current_thread().build()?;

@@ -27,22 +27,22 @@ impl Revocation {
 }
 
 /// A plaintext or TLS stream whose reads fail once it is revoked.
-pub(crate) struct Wire<S> {
+pub(crate) struct BusStream<S> {
     kind: Kind<S>,
     revocation: Option<Arc<Revocation>>,
 }
 
 enum Kind<S> {
-    Plain(Opened<S>),
-    Encrypted(Box<TlsStream<Opened<S>>>),
+    Plain(Peeked<S>),
+    Encrypted(Box<TlsStream<Peeked<S>>>),
 }
 
-impl<S: Stream> Wire<S> {
-    pub(super) fn plain(stream: Opened<S>) -> Self {
+impl<S: Stream> BusStream<S> {
+    pub(super) fn plain(stream: Peeked<S>) -> Self {
         Self { kind: Kind::Plain(stream), revocation: None }
     }
 
-    pub(super) fn encrypted(stream: TlsStream<Opened<S>>) -> Self {
+    pub(super) fn encrypted(stream: TlsStream<Peeked<S>>) -> Self {
         Self { kind: Kind::Encrypted(Box::new(stream)), revocation: None }
     }
 
@@ -65,7 +65,7 @@ macro_rules! on {
     };
 }
 
-impl<S: Stream> AsyncRead for Wire<S> {
+impl<S: Stream> AsyncRead for BusStream<S> {
     fn poll_read(
         self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -81,7 +81,7 @@ impl<S: Stream> AsyncRead for Wire<S> {
     }
 }
 
-impl<S: Stream> AsyncWrite for Wire<S> {
+impl<S: Stream> AsyncWrite for BusStream<S> {
     fn poll_write(
         self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -115,18 +115,18 @@ impl<S: Stream> AsyncWrite for Wire<S> {
 }
 
 /// A stream that replays its first byte, if that was consumed to detect TLS.
-pub(super) struct Opened<S> {
+pub(super) struct Peeked<S> {
     first: Option<u8>,
     stream: S,
 }
 
-impl<S> Opened<S> {
+impl<S> Peeked<S> {
     pub(super) fn new(stream: S, first: Option<u8>) -> Self {
         Self { first, stream }
     }
 }
 
-impl<S: Stream> AsyncRead for Opened<S> {
+impl<S: Stream> AsyncRead for Peeked<S> {
     fn poll_read(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -142,7 +142,7 @@ impl<S: Stream> AsyncRead for Opened<S> {
     }
 }
 
-impl<S: Stream> AsyncWrite for Opened<S> {
+impl<S: Stream> AsyncWrite for Peeked<S> {
     fn poll_write(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,

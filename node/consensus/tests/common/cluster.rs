@@ -6,39 +6,39 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use futures::future::select_all;
-use quoris_consensus::{LogPosition, Outcome, RaftId, Standing};
+use quoris_consensus::{LogPosition, Outcome, RaftId, RaftState};
 
-use crate::common::{Book, Home, Node, PATIENCE, Setup};
+use crate::common::{TestAddressBook, NodeConfig, Node, TIMEOUT, Setup};
 
 pub struct Cluster {
-    pub homes: BTreeMap<RaftId, Home>,
+    pub configs: BTreeMap<RaftId, NodeConfig>,
     pub nodes: BTreeMap<RaftId, Node>,
-    pub book: Book,
+    pub book: TestAddressBook,
 }
 
 impl Cluster {
     /// Starts `size` nodes, numbered from 1, and waits for a leader.
     pub async fn start(size: u64, setup: Setup) -> Self {
-        let book = Book::default();
-        let homes = (1..=size).map(|id| (id, Home::new(id, &book, &setup))).collect();
-        let mut cluster = Self { homes, nodes: BTreeMap::new(), book };
+        let book = TestAddressBook::default();
+        let configs = (1..=size).map(|id| (id, NodeConfig::new(id, &book, &setup))).collect();
+        let mut cluster = Self { configs, nodes: BTreeMap::new(), book };
         for id in 1..=size {
             cluster.restart(id).await;
         }
-        let everybody: BTreeSet<_> = (1..=size).collect();
-        cluster.nodes[&1].group.initialize(everybody).await.unwrap();
+        let voters: BTreeSet<_> = (1..=size).collect();
+        cluster.nodes[&1].group.initialize(voters).await.unwrap();
         cluster.leader().await;
         cluster
     }
 
     pub async fn restart(&mut self, id: RaftId) {
-        let node = self.homes[&id].start().await;
+        let node = self.configs[&id].start().await;
         self.nodes.insert(id, node);
     }
 
     pub async fn kill(&mut self, id: RaftId) {
         let node = self.nodes.remove(&id).unwrap();
-        node.kill(&self.homes[&id]).await;
+        node.kill(&self.configs[&id]).await;
     }
 
     /// Waits for a leader that can serve.
@@ -46,7 +46,7 @@ impl Cluster {
         let ready = self.nodes.values().map(|node| {
             let mut watched = node.group.watch();
             Box::pin(async move {
-                let ready = |standing: &Standing| standing.is_ready && standing.fault.is_none();
+                let ready = |state: &RaftState| state.is_ready && state.fault.is_none();
                 // A stopped node never becomes the leader.
                 if watched.wait_for(ready).await.is_err() {
                     std::future::pending::<()>().await;
@@ -54,7 +54,7 @@ impl Cluster {
                 node
             })
         });
-        let ready = tokio::time::timeout(PATIENCE, select_all(ready)).await;
+        let ready = tokio::time::timeout(TIMEOUT, select_all(ready)).await;
         ready.expect("a leader is elected").0
     }
 
@@ -81,7 +81,7 @@ impl Cluster {
         let mut agreed: Option<Vec<Bytes>> = None;
         for node in self.nodes.values() {
             node.applied(count).await;
-            let entries = node.ledger.borrow().entries.clone();
+            let entries = node.machine.borrow().entries.clone();
             assert_eq!(entries.len(), count, "node {}", node.id);
             assert_eq!(*agreed.get_or_insert_with(|| entries.clone()), entries, "node {}", node.id);
         }

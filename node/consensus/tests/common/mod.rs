@@ -16,9 +16,9 @@ use bytes::Bytes;
 use futures::future::LocalBoxFuture;
 use quoris_consensus::{
     AddressBook, Admin, Admission, Announcement, ArchiveOptions, Bus, BusTls, Clock, Committed,
-    Durability, Encryption, GroupHandle, GroupId, GroupOptions, Load, LogKind, LogPosition,
-    Machine, NodeClock, Offload, Outcome, Peers, Progress, Proposal, ProposeError, Pulse, RaftId,
-    Registry, Scope, Secret, Sizes, Stamp, Standing, Tcp, Timing, Transport, Whole, World,
+    Durability, Encryption, GroupHandle, GroupId, GroupOptions, SnapshotLoader, LogKind, LogPosition,
+    StateMachine, NodeClock, Offload, Outcome, Peers, SnapshotProgress, Proposal, ProposeError, StallWatchdog, RaftId,
+    Registry, RngScope, Secret, CompactionLimits, Stamp, RaftState, Tcp, Timing, Transport, BufferLoader, GroupEnv,
     sync_inline, sync_on_threads,
 };
 use quoris_storage::{Compaction, Disk, DiskMeta, LogOptions, MemoryDisk, Meta, RealDisk};
@@ -30,14 +30,14 @@ pub const CLUSTER: &str = "c1";
 pub const SECRET: &str = "correct-horse";
 
 /// Upper bound for any wait in these tests.
-pub const PATIENCE: Duration = Duration::from_secs(30);
+pub const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Runs a test on a single thread, as a node runs.
 pub fn run(test: impl Future<Output = ()> + 'static) {
     let mut builder = tokio::runtime::Builder::new_current_thread();
     let runtime = builder.enable_all().build().unwrap();
     LocalSet::new().block_on(&runtime, async {
-        tokio::time::timeout(PATIENCE * 4, test).await.expect("the test hangs");
+        tokio::time::timeout(TIMEOUT * 4, test).await.expect("the test hangs");
     });
 }
 
@@ -47,13 +47,13 @@ pub async fn until<T>(
     what: &str,
     is_true: impl FnMut(&T) -> bool,
 ) {
-    let waited = tokio::time::timeout(PATIENCE, watched.wait_for(is_true)).await;
+    let waited = tokio::time::timeout(TIMEOUT, watched.wait_for(is_true)).await;
     waited.unwrap_or_else(|_| panic!("timed out waiting until {what}")).expect("the sender lives");
 }
 
 /// A state machine that records every batch in order.
 #[derive(Default)]
-pub struct Ledger {
+pub struct RecordingMachine {
     pub entries: Vec<Bytes>,
     applied: Option<LogPosition>,
     pub restored: u32,
@@ -65,7 +65,7 @@ pub struct Ledger {
 
 type Waiting = Rc<RefCell<BTreeMap<u64, oneshot::Sender<Result<LogPosition, Outcome>>>>>;
 
-impl Machine for Ledger {
+impl StateMachine for RecordingMachine {
     fn applied(&self) -> Option<LogPosition> {
         self.applied
     }
@@ -92,25 +92,25 @@ impl Machine for Ledger {
         self.length.send_replace(self.entries.len());
     }
 
-    fn begin_image(&mut self, out: &mut Vec<u8>) -> Progress {
+    fn begin_snapshot(&mut self, out: &mut Vec<u8>) -> SnapshotProgress {
         for entry in &self.entries {
             out.extend_from_slice(&(entry.len() as u32).to_le_bytes());
             out.extend_from_slice(entry);
         }
-        Progress::Complete
+        SnapshotProgress::Complete
     }
 
-    fn loader(&self) -> Box<dyn Load> {
-        Box::new(Whole::default())
+    fn loader(&self) -> Box<dyn SnapshotLoader> {
+        Box::new(BufferLoader::default())
     }
 
     fn restore(
         &mut self,
         position: Option<LogPosition>,
-        loaded: Box<dyn Load>,
+        loaded: Box<dyn SnapshotLoader>,
     ) -> anyhow::Result<()> {
         let loaded: Box<dyn std::any::Any> = loaded;
-        let loaded = loaded.downcast::<Whole>().expect("the loader was created by this machine");
+        let loaded = loaded.downcast::<BufferLoader>().expect("the loader was created by this machine");
         let mut bytes = &loaded.0[..];
         self.entries.clear();
         while let Some((head, rest)) = bytes.split_first_chunk::<4>() {
@@ -131,9 +131,9 @@ pub fn stamp_of(payload: &[u8]) -> Stamp {
 }
 
 #[derive(Clone, Default)]
-pub struct Book(pub Arc<Mutex<BTreeMap<RaftId, SocketAddr>>>);
+pub struct TestAddressBook(pub Arc<Mutex<BTreeMap<RaftId, SocketAddr>>>);
 
-impl AddressBook for Book {
+impl AddressBook for TestAddressBook {
     fn bus_address(&self, node: RaftId) -> Option<String> {
         self.0.lock().unwrap().get(&node).map(ToString::to_string)
     }
@@ -179,7 +179,7 @@ pub struct Setup {
     /// Bytes of log retained after a snapshot.
     pub kept: u64,
     pub cache_bytes: usize,
-    pub pulse: bool,
+    pub watchdog: bool,
     /// Use a real disk and the same threads as production.
     pub real: bool,
     pub archive: Option<ArchiveOptions>,
@@ -201,7 +201,7 @@ impl Default for Setup {
             snapshot_log_bytes: u64::MAX,
             kept: 0,
             cache_bytes: 1024,
-            pulse: false,
+            watchdog: false,
             real: false,
             archive: None,
         }
@@ -225,7 +225,7 @@ impl Clock for TestClock {
 pub struct Node {
     pub id: RaftId,
     pub group: GroupHandle,
-    pub ledger: Rc<RefCell<Ledger>>,
+    pub machine: Rc<RefCell<RecordingMachine>>,
     pub peers: Peers,
     pub registry: Registry,
     pub announced: Rc<RefCell<Vec<Announcement>>>,
@@ -237,27 +237,27 @@ pub struct Node {
 
 /// The configuration and disk of a node, which persist across restarts.
 #[derive(Clone)]
-pub struct Home {
+pub struct NodeConfig {
     pub id: RaftId,
     pub disk: MemoryDisk,
     pub dir: Arc<tempfile::TempDir>,
-    pub book: Book,
+    pub book: TestAddressBook,
     pub setup: Setup,
 }
 
-impl Home {
-    pub fn new(id: RaftId, book: &Book, setup: &Setup) -> Self {
+impl NodeConfig {
+    pub fn new(id: RaftId, book: &TestAddressBook, setup: &Setup) -> Self {
         let dir = Arc::new(tempfile::tempdir().unwrap());
         Self { id, disk: MemoryDisk::new(), dir, book: book.clone(), setup: setup.clone() }
     }
 
     pub async fn start(&self) -> Node {
-        self.start_with(Ledger::default()).await
+        self.start_with(RecordingMachine::default()).await
     }
 
-    pub async fn start_with(&self, ledger: Ledger) -> Node {
+    pub async fn start_with(&self, machine: RecordingMachine) -> Node {
         let listener = self.bind().await;
-        self.start_over(&Tcp, listener, ledger).await
+        self.start_over(&Tcp, listener, machine).await
     }
 
     /// Starts the node on the given transport.
@@ -265,12 +265,12 @@ impl Home {
         &self,
         transport: &T,
         listener: T::Listener,
-        mut ledger: Ledger,
+        mut machine: RecordingMachine,
     ) -> Node {
-        let world = self.world_over(transport);
+        let env = self.env_over(transport);
         let waiting = Waiting::default();
-        ledger.waiting = Rc::clone(&waiting);
-        let ledger = Rc::new(RefCell::new(ledger));
+        machine.waiting = Rc::clone(&waiting);
+        let machine = Rc::new(RefCell::new(machine));
         let outcomes = {
             let waiting = send_wrapper::SendWrapper::new(Rc::clone(&waiting));
             Arc::new(move |tag, outcome| {
@@ -279,22 +279,22 @@ impl Home {
                 }
             })
         };
-        let group = GroupHandle::start(self.options(), Rc::clone(&ledger), outcomes, &world);
+        let group = GroupHandle::start(self.options(), Rc::clone(&machine), outcomes, &env);
         let group = group.await.unwrap();
 
         let announced = Rc::default();
         let admin = Rc::new(Echo { me: self.id, announced: Rc::clone(&announced) });
         let (stop, stopped) = oneshot::channel::<()>();
-        let (secret, groups) = (self.setup.secret.clone(), world.registry.clone());
-        let (peers, admission) = (world.peers.clone(), Admission::new(self.setup.timing));
-        let bus = Bus { secret, groups, admin, messages: None, arrivals: None, peers, admission };
+        let (secret, groups) = (self.setup.secret.clone(), env.registry.clone());
+        let (peers, admission) = (env.peers.clone(), Admission::new(self.setup.timing));
+        let bus = Bus { secret, groups, admin, messages: None, migrations: None, peers, admission };
         let serving = bus.serve::<T>(listener, async { drop(stopped.await) });
         Node {
             id: self.id,
             group,
-            ledger,
-            peers: world.peers,
-            registry: world.registry,
+            machine,
+            peers: env.peers,
+            registry: env.registry,
             announced,
             waiting,
             next_tag: std::cell::Cell::new(1),
@@ -315,17 +315,17 @@ impl Home {
         listener
     }
 
-    pub fn world(&self) -> World {
-        self.world_over(&Tcp)
+    pub fn env(&self) -> GroupEnv {
+        self.env_over(&Tcp)
     }
 
-    fn world_over<T: Transport>(&self, transport: &T) -> World {
+    fn env_over<T: Transport>(&self, transport: &T) -> GroupEnv {
         let secret = self.setup.secret.as_ref();
         let tls = BusTls::new(secret, self.setup.encryption, Offload::Threads);
         let book = Arc::new(self.book.clone());
         let peers = Peers::new(transport.clone(), book, secret, tls, self.setup.timing, self.id);
-        let pulse =
-            self.setup.pulse.then(|| Pulse::new(&peers, self.setup.timing, Duration::from_secs(5)));
+        let watchdog =
+            self.setup.watchdog.then(|| StallWatchdog::new(&peers, self.setup.timing, Duration::from_secs(5)));
         let (disk, meta): (Arc<dyn Disk>, Arc<dyn Meta>) = if self.setup.real {
             let disk: Arc<dyn Disk> = Arc::new(RealDisk);
             let dir = self.dir.path().join("meta");
@@ -336,7 +336,7 @@ impl Home {
             (disk.clone(), Arc::new(DiskMeta::open(disk, Path::new("meta")).unwrap()))
         };
         let real = self.setup.real;
-        World {
+        GroupEnv {
             meta,
             disk,
             syncers: if real { Arc::new(sync_on_threads) } else { Arc::new(sync_inline) },
@@ -344,8 +344,8 @@ impl Home {
             peers,
             registry: Registry::new(),
             clock: NodeClock::new(Rc::new(TestClock(tokio::time::Instant::now()))),
-            scope: Scope::new(self.id),
-            pulse,
+            scope: RngScope::new(self.id),
+            watchdog,
         }
     }
 
@@ -375,7 +375,7 @@ impl Home {
             timing: self.setup.timing,
             durability: Durability::Always,
             log,
-            sizes: Sizes { snapshot_after: self.setup.snapshot_log_bytes, kept: self.setup.kept },
+            compaction: CompactionLimits { snapshot_after: self.setup.snapshot_log_bytes, retained: self.setup.kept },
             data_dir: self.path("meta"),
             has_replicas: true,
         }
@@ -390,26 +390,26 @@ impl Node {
         let (waiter, outcome) = oneshot::channel();
         self.waiting.borrow_mut().insert(tag, waiter);
         self.group.propose(Proposal { tag, stamp: stamp_of(&payload), payload });
-        let outcome = tokio::time::timeout(PATIENCE, outcome).await;
+        let outcome = tokio::time::timeout(TIMEOUT, outcome).await;
         outcome.expect("a proposal has an outcome").expect("and only one")
     }
 
-    pub async fn standing(&self, what: &str, is_true: impl FnMut(&Standing) -> bool) -> Standing {
+    pub async fn wait_for_state(&self, what: &str, is_true: impl FnMut(&RaftState) -> bool) -> RaftState {
         let mut watched = self.group.watch();
         until(&mut watched, &format!("node {} {what}", self.id), is_true).await;
         watched.borrow().clone()
     }
 
     pub async fn applied(&self, entries: usize) {
-        let mut watched = self.ledger.borrow().length.subscribe();
+        let mut watched = self.machine.borrow().length.subscribe();
         until(&mut watched, &format!("node {} has {entries}", self.id), |n| *n >= entries).await;
     }
 
     /// Simulates a power failure. Unsynced data may be lost.
-    pub async fn kill(self, home: &Home) {
+    pub async fn kill(self, config: &NodeConfig) {
         drop(self.stop);
         self.bus.abort();
         self.group.shutdown().await;
-        home.disk.crash(self.id);
+        config.disk.crash(self.id);
     }
 }

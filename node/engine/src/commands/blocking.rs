@@ -10,17 +10,17 @@ use crate::error::{Result, TIMEOUT_NEGATIVE, TIMEOUT_NOT_FLOAT, TIMEOUT_OUT_OF_R
 use crate::spec::{ArgKind, Spec};
 
 /// Exclusive upper bound of a timeout, in milliseconds.
-const FOREVER_MS: f64 = i64::MAX as f64;
+const TIMEOUT_MS_MAX: f64 = i64::MAX as f64;
 
 /// Parses a timeout in fractional seconds that starts at `now_ms`. Returns milliseconds, rounded
 /// up, or `None` for zero, which means no timeout.
 ///
 /// # Errors
 /// Fails if the timeout is not a number, is negative, or ends after `i64::MAX` milliseconds.
-pub fn timeout(word: &[u8], now_ms: u64) -> Result<Option<u64>> {
-    let seconds = options::double(word).map_err(|_| TIMEOUT_NOT_FLOAT)?;
+pub fn timeout(arg: &[u8], now_ms: u64) -> Result<Option<u64>> {
+    let seconds = options::double(arg).map_err(|_| TIMEOUT_NOT_FLOAT)?;
     let millis = libm::ceil(seconds * 1000.0);
-    if millis >= FOREVER_MS {
+    if millis >= TIMEOUT_MS_MAX {
         return Err(TIMEOUT_OUT_OF_RANGE);
     }
     if millis < 0.0 {
@@ -35,19 +35,19 @@ pub fn timeout(word: &[u8], now_ms: u64) -> Result<Option<u64>> {
 
 /// Returns the index of the timeout argument: the last argument if it follows a variable number of
 /// keys, otherwise its position in the command's spec.
-pub fn timeout_word(spec: &Spec, args: &Args<'_>) -> usize {
-    let place = spec.args.iter().position(|arg| arg.kind == ArgKind::Double).unwrap_or(0);
-    let is_fixed = spec.args[..place].iter().all(|arg| !arg.multiple);
-    if is_fixed { place + 1 } else { args.len() - 1 }
+pub fn timeout_index(spec: &Spec, args: &Args<'_>) -> usize {
+    let position = spec.args.iter().position(|arg| arg.kind == ArgKind::Double).unwrap_or(0);
+    let is_fixed = spec.args[..position].iter().all(|arg| !arg.multiple);
+    if is_fixed { position + 1 } else { args.len() - 1 }
 }
 
 /// Returns how many elements a key needs before a blocked request can be served: 1, unless
 /// `EXACTLY count` follows the timeout.
-pub fn least_elements(spec: &Spec, args: &Args<'_>) -> usize {
-    let word = timeout_word(spec, args) + 1;
+pub fn min_elements(spec: &Spec, args: &Args<'_>) -> usize {
+    let arg = timeout_index(spec, args) + 1;
     // A timeout in first position is followed by keys, not options.
-    let is_exact = word > 2 && args.try_get(word).is_some_and(|word| options::is(word, "exactly"));
-    let count = args.try_get(word + 1).filter(|_| is_exact).and_then(quoris_resp::parse_i64);
+    let is_exact = arg > 2 && args.try_get(arg).is_some_and(|arg| options::is(arg, "exactly"));
+    let count = args.try_get(arg + 1).filter(|_| is_exact).and_then(quoris_resp::parse_i64);
     count.and_then(|count| usize::try_from(count).ok()).unwrap_or(1)
 }
 
@@ -56,7 +56,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn timeouts_are_read_as_redis_reads_them() {
+    fn parses_timeouts_like_redis() {
         let table: [(&[u8], _); 12] = [
             (b"0", Ok(None)),
             (b"0.0", Ok(None)),
@@ -71,9 +71,9 @@ mod tests {
             (b"inf", Err(TIMEOUT_OUT_OF_RANGE)),
             (b"9223372036854775", Err(TIMEOUT_OUT_OF_RANGE)),
         ];
-        for (word, expected) in table {
-            let text = core::str::from_utf8(word).unwrap_or_default();
-            assert_eq!(timeout(word, 1_700_000_000_000), expected, "{text}");
+        for (arg, expected) in table {
+            let text = core::str::from_utf8(arg).unwrap_or_default();
+            assert_eq!(timeout(arg, 1_700_000_000_000), expected, "{text}");
         }
     }
 }

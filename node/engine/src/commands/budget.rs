@@ -20,7 +20,7 @@ const BUDGET: Command = Command {
         "Limits the shard's running total of charged bytes for the rest of the entry.",
     )
     .args(&[integer("total"), integer("script-memory-limit").optional()])
-    .revision(RESOURCE_LIMITS)
+    .min_engine_version(RESOURCE_LIMITS)
     .flags(Flags::INTERNAL.or(Flags::NOSCRIPT)),
     run: Run::Write(budget),
 };

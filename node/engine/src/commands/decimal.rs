@@ -18,7 +18,7 @@ pub enum Decimal {
     /// A multiple of 10^-17.
     Exact(i128),
     /// A value outside the fixed-point range. May be infinite, but never NaN.
-    Rough(f64),
+    Approximate(f64),
 }
 
 impl Decimal {
@@ -27,16 +27,16 @@ impl Decimal {
     /// Parses the syntax of `strtold`, except hexadecimal, NaN and whitespace: an optional sign,
     /// digits with at most one point and an optional exponent, or an infinity.
     pub fn parse(text: &[u8]) -> Option<Decimal> {
-        let rough: f64 = core::str::from_utf8(text).ok()?.parse().ok()?;
-        if rough.is_nan() {
+        let approximate: f64 = core::str::from_utf8(text).ok()?.parse().ok()?;
+        if approximate.is_nan() {
             return None;
         }
-        if rough.is_infinite() {
+        if approximate.is_infinite() {
             // Overflow is rejected, but a literal infinity is accepted.
-            let written = !text.iter().any(u8::is_ascii_digit);
-            return written.then_some(Decimal::Rough(rough));
+            let is_literal_infinity = !text.iter().any(u8::is_ascii_digit);
+            return is_literal_infinity.then_some(Decimal::Approximate(approximate));
         }
-        Some(exact(text).map_or(Decimal::Rough(rough), Decimal::Exact))
+        Some(exact(text).map_or(Decimal::Approximate(approximate), Decimal::Exact))
     }
 
     /// Returns the sum, or `None` if it is infinite or NaN.
@@ -47,13 +47,13 @@ impl Decimal {
             return Some(Decimal::Exact(sum));
         }
         let sum = self.to_f64() + other.to_f64();
-        sum.is_finite().then_some(Decimal::Rough(sum))
+        sum.is_finite().then_some(Decimal::Approximate(sum))
     }
 
     fn to_f64(self) -> f64 {
         match self {
             Decimal::Exact(scaled) => scaled as f64 / ONE as f64,
-            Decimal::Rough(value) => value,
+            Decimal::Approximate(value) => value,
         }
     }
 
@@ -66,7 +66,7 @@ impl Decimal {
                     (scaled.unsigned_abs() / ONE as u128, scaled.unsigned_abs() % ONE as u128);
                 format!("{sign}{whole}.{part:017}")
             }
-            Decimal::Rough(value) => format!("{value:.17}"),
+            Decimal::Approximate(value) => format!("{value:.17}"),
         };
         text.trim_end_matches('0').trim_end_matches('.').to_string()
     }
@@ -74,7 +74,7 @@ impl Decimal {
 
 impl Decimal {
     pub fn is_infinite(self) -> bool {
-        matches!(self, Decimal::Rough(value) if value.is_infinite())
+        matches!(self, Decimal::Approximate(value) if value.is_infinite())
     }
 
     pub fn compare(self, other: Decimal) -> Ordering {
@@ -88,9 +88,9 @@ impl Decimal {
     pub fn minus(self, other: Decimal) -> Option<Decimal> {
         let negated = match other {
             Decimal::Exact(scaled) => scaled.checked_neg().map(Decimal::Exact),
-            Decimal::Rough(_) => None,
+            Decimal::Approximate(_) => None,
         };
-        self.add(negated.unwrap_or(Decimal::Rough(-other.to_f64())))
+        self.add(negated.unwrap_or(Decimal::Approximate(-other.to_f64())))
     }
 }
 
@@ -103,20 +103,20 @@ fn exact(text: &[u8]) -> Option<i128> {
     let mut scaled: i128 = 0;
     // The power of ten by which the digits read so far must still be scaled.
     let mut shift = PLACES.checked_add(exponent)?;
-    let (mut behind_point, mut rounded) = (false, false);
+    let (mut after_point, mut rounded) = (false, false);
     for &byte in mantissa {
         match byte {
-            b'.' => behind_point = true,
+            b'.' => after_point = true,
             b'0'..=b'9' => {
                 let digit = i128::from(byte - b'0');
-                if behind_point && shift <= 0 {
+                if after_point && shift <= 0 {
                     // Past the 17th place, only the first digit affects rounding.
                     scaled = scaled.checked_add(i128::from(!rounded && digit >= 5))?;
                     rounded = true;
                     continue;
                 }
                 scaled = scaled.checked_mul(10)?.checked_add(digit)?;
-                shift -= i32::from(behind_point);
+                shift -= i32::from(after_point);
             }
             _ => {}
         }
@@ -150,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn sums_are_what_a_person_expects() {
+    fn decimal_sums_are_exact() {
         let table = [
             ("0.1", "0.2", "0.3"),
             ("10.50", "0.1", "10.6"),
@@ -187,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_number_is_refused() {
+    fn rejects_invalid_numbers() {
         for text in ["", " 1", "1 ", "nan", "abc", "1e999", "--1", "1.2.3"] {
             assert_eq!(Decimal::parse(text.as_bytes()), None, "{text:?}");
         }

@@ -33,7 +33,7 @@ pub fn write_or_null(reply: &mut Writer<'_>, element: Option<Element<'_>>) {
 ///
 /// This is a partial Fisher-Yates shuffle. Only swapped positions are stored, so the cost depends
 /// on `count` and not on `len`.
-pub fn draw(len: usize, count: usize, mut below: impl FnMut(usize) -> usize) -> Vec<usize> {
+pub fn sample_indexes(len: usize, count: usize, mut below: impl FnMut(usize) -> usize) -> Vec<usize> {
     let mut moved = BTreeMap::new();
     (0..count)
         .map(|at| {
@@ -52,23 +52,23 @@ pub fn repeated_bytes_max(settings: &Settings) -> usize {
 }
 
 /// Returns whether the reply that began at `start` exceeds `max_bytes` or the writer's own limit.
-pub fn exceeds(reply: &Writer<'_>, start: usize, most: usize) -> bool {
-    reply.is_truncated() || reply.mark() - start > most
+pub fn exceeds(reply: &Writer<'_>, start: usize, max_bytes: usize) -> bool {
+    reply.is_truncated() || reply.mark() - start > max_bytes
 }
 
 /// The compatibility note for commands that use [`RepeatGuard`].
-pub const REPEATED: &str = "Fails if an argument is repeated and the reply would exceed the maximum string length.";
+pub const REPEAT_NOTE: &str = "Fails if an argument is repeated and the reply would exceed the maximum string length.";
 
 /// Limits the size of a reply when the request names the same key or element repeatedly.
-pub struct Repeated {
+pub struct RepeatGuard {
     start: usize,
-    most: usize,
+    max_bytes: usize,
 }
 
-impl Repeated {
+impl RepeatGuard {
     /// Starts measuring at the writer's current position.
     pub fn new(reply: &Writer<'_>, settings: &Settings) -> Self {
-        Repeated { start: reply.mark(), most: repeated_bytes_max(settings) }
+        RepeatGuard { start: reply.mark(), max_bytes: repeated_bytes_max(settings) }
     }
 
     /// Checks the size of the reply so far. The limit applies only if `names` contains duplicates.
@@ -80,20 +80,20 @@ impl Repeated {
     pub fn check<'a>(
         &mut self,
         reply: &Writer<'_>,
-        words: impl ExactSizeIterator<Item = &'a [u8]>,
+        names: impl ExactSizeIterator<Item = &'a [u8]>,
     ) -> Result {
         if reply.is_truncated() {
             return Err(REPLY_TOO_LARGE);
         }
-        if reply.mark() - self.start <= self.most { Ok(()) } else { self.look(words) }
+        if reply.mark() - self.start <= self.max_bytes { Ok(()) } else { self.check_duplicates(names) }
     }
 
     #[cold]
-    fn look<'a>(&mut self, words: impl ExactSizeIterator<Item = &'a [u8]>) -> Result {
-        let count = words.len();
-        self.most = usize::MAX;
-        let different: BTreeSet<&[u8]> = words.collect();
-        if different.len() < count { Err(OUT_OF_RANGE) } else { Ok(()) }
+    fn check_duplicates<'a>(&mut self, names: impl ExactSizeIterator<Item = &'a [u8]>) -> Result {
+        let count = names.len();
+        self.max_bytes = usize::MAX;
+        let distinct: BTreeSet<&[u8]> = names.collect();
+        if distinct.len() < count { Err(OUT_OF_RANGE) } else { Ok(()) }
     }
 }
 
@@ -110,16 +110,16 @@ impl Repeated {
 /// a scan can continue after a failover.
 ///
 /// As in Redis, a compactly encoded collection is returned in one call.
-pub fn walk(cursor: u64, count: usize, len: usize, is_compact: bool) -> (Range<usize>, u64) {
+pub fn scan_range(cursor: u64, count: usize, len: usize, is_compact: bool) -> (Range<usize>, u64) {
     if is_compact {
         return (0..len, 0);
     }
-    let left = match usize::try_from(cursor) {
+    let remaining = match usize::try_from(cursor) {
         Ok(1..) => len.min(cursor as usize),
         _ => len,
     };
-    let next = left.saturating_sub(count);
-    (next..left, next as u64)
+    let next = remaining.saturating_sub(count);
+    (next..remaining, next as u64)
 }
 
 #[cfg(test)]
@@ -130,32 +130,32 @@ mod tests {
     use crate::rng::Rng;
 
     #[test]
-    fn a_draw_is_fair_and_repeats_nothing() {
+    fn sampling_is_uniform_and_distinct() {
         let mut rng = Rng::new(1);
         let mut seen = vec![0; 10];
         for _ in 0..10_000 {
-            let mut drawn = draw(10, 4, |bound| rng.below(bound));
-            drawn.iter().for_each(|&at| seen[at] += 1);
-            drawn.sort_unstable();
-            drawn.dedup();
-            assert_eq!(drawn.len(), 4);
+            let mut sampled = sample_indexes(10, 4, |bound| rng.below(bound));
+            sampled.iter().for_each(|&at| seen[at] += 1);
+            sampled.sort_unstable();
+            sampled.dedup();
+            assert_eq!(sampled.len(), 4);
         }
         // 4000 each is expected; 300 is six standard deviations.
         assert!(seen.iter().all(|&count| (3700..4300).contains(&count)), "{seen:?}");
-        let mut all = draw(5, 5, |bound| rng.below(bound));
+        let mut all = sample_indexes(5, 5, |bound| rng.below(bound));
         all.sort_unstable();
         assert_eq!(all, [0, 1, 2, 3, 4]);
     }
 
     /// Elements are added and removed between calls. Every element that remains must be visited.
     #[test]
-    fn a_scan_misses_nothing_that_stays() {
+    fn scan_returns_all_stable_elements() {
         for seed in 0..200 {
             let mut rng = Rng::new(seed);
             let mut elements: Vec<u32> = (0..50).collect();
             let (mut seen, mut cursor, mut new) = (vec![], 0, 1000);
             loop {
-                let (range, next) = walk(cursor, 7, elements.len(), false);
+                let (range, next) = scan_range(cursor, 7, elements.len(), false);
                 seen.extend_from_slice(&elements[range]);
                 cursor = next;
                 if cursor == 0 {
@@ -178,7 +178,7 @@ mod tests {
     }
 
     #[test]
-    fn a_walk_goes_from_the_end_to_the_beginning() {
+    fn scan_visits_indexes_in_descending_ranges() {
         for (cursor, len, is_compact, expected) in [
             (0, 25, false, (15..25, 15)),
             (15, 25, false, (5..15, 5)),
@@ -188,7 +188,7 @@ mod tests {
             (0, 0, false, (0..0, 0)),
             (3, 25, true, (0..25, 0)),
         ] {
-            assert_eq!(walk(cursor, 10, len, is_compact), expected, "{cursor} of {len}");
+            assert_eq!(scan_range(cursor, 10, len, is_compact), expected, "{cursor} of {len}");
         }
     }
 }

@@ -10,11 +10,11 @@ const EXAT: Arg = unix_time("unix-time-seconds").after("EXAT");
 const PXAT: Arg = unix_time("unix-time-milliseconds").after("PXAT");
 
 /// `[EX s | PX ms | EXAT s | PXAT ms | KEEPTTL]`, for commands that set a value.
-pub const LIFETIME_OR_KEEPTTL: Arg =
+pub const EXPIRATION_OR_KEEPTTL: Arg =
     one_of("expiration", &[EX, PX, EXAT, PXAT, token("keepttl", "KEEPTTL")]).optional();
 
 /// `[EX s | PX ms | EXAT s | PXAT ms | PERSIST]`, for commands that get a value.
-pub const LIFETIME_OR_PERSIST: Arg =
+pub const EXPIRATION_OR_PERSIST: Arg =
     one_of("expiration", &[EX, PX, EXAT, PXAT, token("persist", "PERSIST")]).optional();
 
 /// The unit and origin of a time argument.
@@ -32,7 +32,7 @@ pub enum TimeUnit {
 
 impl TimeUnit {
     /// Parses an option name, ignoring case.
-    pub fn of_option(word: &[u8]) -> Option<TimeUnit> {
+    pub fn from_option(word: &[u8]) -> Option<TimeUnit> {
         const ALL: [(&str, TimeUnit); 4] = [
             ("ex", TimeUnit::Seconds),
             ("px", TimeUnit::Milliseconds),

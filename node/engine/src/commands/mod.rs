@@ -7,16 +7,16 @@
 mod bitmaps;
 pub mod blocking;
 mod budget;
-mod deadline_options;
-mod deadlines;
+mod field_expiry_options;
+mod field_expiry;
 mod decimal;
 mod elements;
 mod expiry_options;
-mod feed;
+mod replication;
 mod functions;
 mod geo;
 mod hashes;
-mod helping;
+mod help;
 mod hyperloglogs;
 mod keys;
 mod lists;
@@ -34,14 +34,14 @@ mod time;
 mod verify;
 
 pub use self::keys::{FLUSH_MODE, check_flush_mode, check_slots, reads_by_pattern};
-pub use self::scripts::as_read;
+pub use self::scripts::read_only_variant;
 use crate::command::Command;
 
 /// All data commands, grouped by family.
 pub static FAMILIES: &[&[Command]] = &[
     bitmaps::COMMANDS,
     budget::COMMANDS,
-    feed::COMMANDS,
+    replication::COMMANDS,
     functions::COMMANDS,
     geo::COMMANDS,
     hashes::COMMANDS,

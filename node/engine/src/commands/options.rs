@@ -113,20 +113,20 @@ pub const SAMPLES_MAX: u64 = 1 << 24;
 
 /// The options common to all collection scans.
 #[derive(Clone, Copy, Debug)]
-pub struct Scan<'a> {
+pub struct ScanOptions<'a> {
     /// The `MATCH` pattern, or `None` if it is absent or `*`.
     pub pattern: Option<&'a [u8]>,
     /// `COUNT`: the approximate number of elements per call. At least 1.
     pub count: usize,
 }
 
-impl<'a> Scan<'a> {
+impl<'a> ScanOptions<'a> {
     /// Parses `[MATCH pattern] [COUNT count]` from index `at` to the last argument.
     ///
     /// # Errors
     /// Returns a syntax error, or an integer error for an invalid count.
-    pub fn parse(args: &Args<'a>, at: usize) -> Result<Scan<'a>> {
-        Scan::parse_with(args, at, |_| false)
+    pub fn parse(args: &Args<'a>, at: usize) -> Result<ScanOptions<'a>> {
+        ScanOptions::parse_with(args, at, |_| false)
     }
 
     /// Like [`Self::parse`], but also accepts the valueless flags that `is_flag` recognizes.
@@ -137,19 +137,19 @@ impl<'a> Scan<'a> {
         args: &Args<'a>,
         at: usize,
         mut is_flag: impl FnMut(&[u8]) -> bool,
-    ) -> Result<Scan<'a>> {
-        let mut scan = Scan { pattern: None, count: 10 };
+    ) -> Result<ScanOptions<'a>> {
+        let mut scan = ScanOptions { pattern: None, count: 10 };
         let mut at = at;
-        while let Some(word) = args.try_get(at) {
-            if is_flag(word) {
+        while let Some(arg) = args.try_get(at) {
+            if is_flag(arg) {
                 at += 1;
                 continue;
             }
             let value = args.try_get(at + 1).ok_or(SYNTAX)?;
-            if is(word, "count") {
+            if is(arg, "count") {
                 scan.count =
                     usize::try_from(integer(value)?).ok().filter(|n| *n > 0).ok_or(SYNTAX)?;
-            } else if is(word, "match") {
+            } else if is(arg, "match") {
                 scan.pattern = Some(value).filter(|pattern| *pattern != b"*");
             } else {
                 return Err(SYNTAX);

@@ -24,7 +24,7 @@ pub fn count(args: &Args<'_>) -> Result<Option<usize>> {
 }
 
 /// The parsed arguments of `LMPOP`, `ZMPOP` and their blocking variants.
-pub struct Wanted<End> {
+pub struct MultiPopArgs<End> {
     /// Argument indexes of the keys.
     pub keys: Range<usize>,
     /// The end to pop from.
@@ -33,7 +33,7 @@ pub struct Wanted<End> {
     pub count: usize,
 }
 
-impl<End> Wanted<End> {
+impl<End> MultiPopArgs<End> {
     /// Parses `numkeys key [key …] end [COUNT count]`, starting at index `at`.
     ///
     /// # Errors
@@ -42,19 +42,19 @@ impl<End> Wanted<End> {
         args: &Args<'_>,
         at: usize,
         parse_end: impl FnOnce(&[u8]) -> Result<End>,
-    ) -> Result<Wanted<End>> {
+    ) -> Result<MultiPopArgs<End>> {
         let positive = |text: &[u8], error: CommandError| {
             let number = options::integer_or(text, error.clone())?;
             usize::try_from(number).ok().filter(|number| *number > 0).ok_or(error)
         };
         let keys = positive(args.get(at), NUMKEYS)?;
         let first = at + 1;
-        let place = keys.checked_add(first).filter(|place| *place < args.len()).ok_or(SYNTAX)?;
-        let end = parse_end(args.get(place))?;
-        let count = match args.len() - place {
+        let end_index = keys.checked_add(first).filter(|end_index| *end_index < args.len()).ok_or(SYNTAX)?;
+        let end = parse_end(args.get(end_index))?;
+        let count = match args.len() - end_index {
             1 => 1,
-            more @ 3.. if options::is(args.get(place + 1), "count") => {
-                let count = positive(args.get(place + 2), COUNT)?;
+            more @ 3.. if options::is(args.get(end_index + 1), "count") => {
+                let count = positive(args.get(end_index + 2), COUNT)?;
                 if more > 3 {
                     return Err(SYNTAX);
                 }
@@ -62,7 +62,7 @@ impl<End> Wanted<End> {
             }
             _ => return Err(SYNTAX),
         };
-        Ok(Wanted { keys: first..place, end, count })
+        Ok(MultiPopArgs { keys: first..end_index, end, count })
     }
 }
 
@@ -72,7 +72,7 @@ impl<End> Wanted<End> {
 ///
 /// # Errors
 /// Fails if the timeout is invalid or `pop` fails.
-pub fn first_or_wait(
+pub fn pop_first_or_block(
     cx: &mut WriteCx<'_>,
     args: &Args<'_>,
     reply: &mut Writer<'_>,
@@ -80,17 +80,17 @@ pub fn first_or_wait(
 ) -> Result {
     let last = args.len() - 1;
     blocking::timeout(args.get(last), cx.now_ms())?;
-    for word in 1..last {
-        let key = cx.key(args, word);
+    for index in 1..last {
+        let key = cx.key(args, index);
         let popped = pop(cx, &key, reply);
         if popped.is_err() {
-            cx.found_nothing();
+            cx.mark_would_block();
         }
         if popped? {
             return Ok(());
         }
     }
-    cx.found_nothing();
+    cx.mark_would_block();
     reply.null_array();
     Ok(())
 }
@@ -100,7 +100,7 @@ pub fn first_or_wait(
 ///
 /// # Errors
 /// Fails if the timeout is invalid or `pop` fails.
-pub fn some_or_wait(
+pub fn multi_pop_or_block(
     cx: &mut WriteCx<'_>,
     args: &Args<'_>,
     pop: impl FnOnce(&mut WriteCx<'_>) -> Result<bool>,
@@ -108,7 +108,7 @@ pub fn some_or_wait(
     blocking::timeout(args.get(1), cx.now_ms())?;
     let popped = pop(cx);
     if !matches!(popped, Ok(true)) {
-        cx.found_nothing();
+        cx.mark_would_block();
     }
     popped.map(drop)
 }

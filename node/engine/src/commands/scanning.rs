@@ -39,6 +39,6 @@ pub fn write<'a>(
 }
 
 /// Writes the reply for a missing key. The caller does not validate the options in that case.
-pub fn write_nothing(reply: &mut Writer<'_>) {
+pub fn write_empty(reply: &mut Writer<'_>) {
     write(reply, 0, core::iter::empty());
 }

@@ -41,17 +41,17 @@ const DATABASES_IN_USE: CommandError =
 /// Applies all settings atomically.
 fn setting(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     let mut settings = cx.settings().clone();
-    let mut words = args.from(1);
-    while let Some(name) = words.next() {
-        let value = words.next().ok_or(SYNTAX)?;
+    let mut pairs = args.from(1);
+    while let Some(name) = pairs.next() {
+        let value = pairs.next().ok_or(SYNTAX)?;
         set(&mut settings, name, value)?;
     }
     let keyspace = cx.keyspace_mut();
-    if (settings.databases..keyspace.database_count()).any(|db| keyspace.database(db).all_len() > 0)
+    if (settings.databases..keyspace.database_count()).any(|db| keyspace.database(db).len_with_staged() > 0)
     {
         return Err(DATABASES_IN_USE);
     }
-    keyspace.make_room(settings.databases - 1);
+    keyspace.ensure_database(settings.databases - 1);
     *cx.settings_mut() = settings;
     cx.settings_changed();
     reply.ok();
@@ -59,11 +59,11 @@ fn setting(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resu
 }
 
 fn set(settings: &mut Settings, name: &[u8], value: &[u8]) -> Result {
-    let refused = || {
+    let invalid = || {
         let name = alloc::string::String::from_utf8_lossy(name);
         CommandError::text(format!("ERR unknown replicated setting '{name}' or invalid value"))
     };
-    let name = core::str::from_utf8(name).map_err(|_| refused())?;
-    let value = core::str::from_utf8(value).map_err(|_| refused())?;
-    if settings.set(name, value) { Ok(()) } else { Err(refused()) }
+    let name = core::str::from_utf8(name).map_err(|_| invalid())?;
+    let value = core::str::from_utf8(value).map_err(|_| invalid())?;
+    if settings.set(name, value) { Ok(()) } else { Err(invalid()) }
 }

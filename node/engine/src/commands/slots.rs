@@ -6,7 +6,7 @@ use crate::command::{Args, Command, Run};
 use crate::context::WriteCx;
 use crate::effects::Effect;
 use crate::error::{CommandError, NOT_INTEGER, Result, SYNTAX};
-use crate::slots::{Attempt, SlotChange, SlotSet, import};
+use crate::slots::{MigrationAttempt, SlotChange, SlotSet, import};
 use crate::spec::{Flags, Group, Spec, integer, string};
 
 pub(super) const COMMANDS: &[Command] = &[SLOTS, IMPORT];
@@ -28,14 +28,14 @@ const IMPORT: Command = Command {
     spec: Spec::new("quoris.import", Group::Server, "0.1.0", "Imports a migration chunk into staged slots.")
         .args(&[string("job"), integer("attempt"), string("chunk")])
         .flags(FLAGS),
-    run: Run::Write(take_in),
+    run: Run::Write(import_chunk),
 };
 
 const BAD_RANGE: CommandError = CommandError::fixed("ERR Invalid or out of range slot");
 
 fn slots(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     let change = SlotChange::parse(args.get(1)).ok_or(SYNTAX)?;
-    let attempt = Attempt::parse(args.get(2), args.get(3)).ok_or(NOT_INTEGER)?;
+    let attempt = MigrationAttempt::parse(args.get(2), args.get(3)).ok_or(NOT_INTEGER)?;
     let mut slots = SlotSet::default();
     for word in args.from(4) {
         let range = core::str::from_utf8(word).ok().and_then(|word| slots.add_range(word));
@@ -44,14 +44,14 @@ fn slots(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result
     if cx.keyspace_mut().change_slots(change, attempt, &slots)? {
         cx.effects.list.push(Effect::Slots);
         // Keys were added or removed without being propagated to Redis replicas.
-        cx.effects.turn_feed(None);
+        cx.effects.switch_replication(None);
     }
     reply.ok();
     Ok(())
 }
 
-fn take_in(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    let attempt = Attempt::parse(args.get(1), args.get(2)).ok_or(NOT_INTEGER)?;
+fn import_chunk(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
+    let attempt = MigrationAttempt::parse(args.get(1), args.get(2)).ok_or(NOT_INTEGER)?;
     let clock = cx.clock();
     let records = import(cx.keyspace, cx.settings, clock, attempt, args.get(3))?;
     reply.count(records);

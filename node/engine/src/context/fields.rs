@@ -26,15 +26,15 @@ pub trait Expiring: Collection {
     /// Returns the earliest expiration time of any element.
     fn earliest_ms(&self) -> Option<u64>;
     /// Returns an element's expiration time. The outer `None` means it is missing or expired.
-    fn deadline_ms(&self, part: &[u8], now_ms: u64) -> Option<Option<u64>>;
+    fn deadline_ms(&self, element: &[u8], now_ms: u64) -> Option<Option<u64>>;
     /// Sets or clears the expiration time of an existing element. `seed` is the shard's hash seed.
-    fn set_deadline(&mut self, part: &[u8], deadline_ms: Option<u64>, seed: [u8; 16]);
+    fn set_deadline(&mut self, element: &[u8], deadline_ms: Option<u64>, seed: [u8; 16]);
     /// Removes an element and returns whether it existed.
-    fn remove(&mut self, part: &[u8]) -> bool;
+    fn remove(&mut self, element: &[u8]) -> bool;
     /// Removes an element if it has expired, and returns whether it did.
-    fn remove_if_expired(&mut self, part: &[u8], now_ms: u64) -> bool;
+    fn remove_if_expired(&mut self, element: &[u8], now_ms: u64) -> bool;
     /// Removes up to `limit` expired elements and returns their number.
-    fn remove_expired(&mut self, now_ms: u64, most: usize) -> usize;
+    fn remove_expired(&mut self, now_ms: u64, limit: usize) -> usize;
     /// Returns the element with the earliest expiration time, if it has expired.
     fn first_expired(&self, now_ms: u64) -> Option<Vec<u8>>;
 }
@@ -132,7 +132,7 @@ impl WriteCx<'_> {
         key: &Key<'_>,
         named: impl Iterator<Item = &'a [u8]>,
     ) -> Result<Option<&mut Hash>> {
-        self.parts_mut(key, named)
+        self.expiring_mut(key, named)
     }
 
     /// Like [`WriteCx::hash_mut`], but creates an empty hash if the key is missing.
@@ -145,7 +145,7 @@ impl WriteCx<'_> {
         key: &Key<'_>,
         named: impl Iterator<Item = &'a [u8]>,
     ) -> Result<&mut Hash> {
-        self.parts_or_new(key, named)
+        self.expiring_or_new(key, named)
     }
 
     /// Returns the hash or set at `key` for modification. Expired elements among `named` are
@@ -154,7 +154,7 @@ impl WriteCx<'_> {
     /// # Errors
     /// Returns `WRONGTYPE` if the key holds another type.
     #[inline]
-    pub fn parts_mut<'a, T: Expiring>(
+    pub fn expiring_mut<'a, T: Expiring>(
         &mut self,
         key: &Key<'_>,
         named: impl Iterator<Item = &'a [u8]>,
@@ -163,7 +163,7 @@ impl WriteCx<'_> {
             None => return Ok(None),
             Some(entry) if self.is_live(entry) && !is_timed::<T>(entry) => {}
             Some(_) => {
-                self.expire_parts::<T>(key, named, SWEPT_MAX);
+                self.expire_elements::<T>(key, named, SWEPT_MAX);
                 return self.get_mut::<T>(key);
             }
         }
@@ -176,7 +176,7 @@ impl WriteCx<'_> {
     /// # Errors
     /// Returns `WRONGTYPE` if the key holds another type.
     #[inline]
-    pub fn parts_or_new<'a, T: Expiring>(
+    pub fn expiring_or_new<'a, T: Expiring>(
         &mut self,
         key: &Key<'_>,
         named: impl Iterator<Item = &'a [u8]>,
@@ -185,7 +185,7 @@ impl WriteCx<'_> {
             None => return self.get_or_new::<T>(key),
             Some(entry) if self.is_live(entry) && !is_timed::<T>(entry) => {}
             Some(_) => {
-                self.expire_parts::<T>(key, named, SWEPT_MAX);
+                self.expire_elements::<T>(key, named, SWEPT_MAX);
                 return self.get_or_new::<T>(key);
             }
         }
@@ -195,40 +195,40 @@ impl WriteCx<'_> {
 
     /// Removes the expired elements among `named`, and up to `limit` others, from the hash or set
     /// at `key`. Deletes the key if it becomes empty. Returns the number removed.
-    pub fn expire_parts<'a, T: Expiring>(
+    pub fn expire_elements<'a, T: Expiring>(
         &mut self,
         key: &Key<'_>,
         named: impl Iterator<Item = &'a [u8]>,
-        most: usize,
+        limit: usize,
     ) -> usize {
-        let (now_ms, tells) = (self.now_ms(), self.effects.told.is_on());
-        let Ok(Some(parts)) = self.get_mut::<T>(key) else { return 0 };
-        let mut told = Vec::new();
-        let named = named.filter(|part| {
-            let expired = parts.remove_if_expired(part, now_ms);
-            if expired && tells {
-                told.push(part.to_vec());
+        let (now_ms, propagates) = (self.now_ms(), self.effects.replication.is_enabled());
+        let Ok(Some(collection)) = self.get_mut::<T>(key) else { return 0 };
+        let mut expired_names = Vec::new();
+        let named = named.filter(|element| {
+            let expired = collection.remove_if_expired(element, now_ms);
+            if expired && propagates {
+                expired_names.push(element.to_vec());
             }
             expired
         });
         let mut removed = named.count();
-        if tells {
+        if propagates {
             // Removing them one at a time yields the same order as removing them together.
-            let others = removed + most;
+            let others = removed + limit;
             while removed < others
-                && let Some(part) = parts.first_expired(now_ms)
+                && let Some(element) = collection.first_expired(now_ms)
             {
-                removed += parts.remove_expired(now_ms, 1);
-                told.push(part);
+                removed += collection.remove_expired(now_ms, 1);
+                expired_names.push(element);
             }
         } else {
-            removed += parts.remove_expired(now_ms, most);
+            removed += collection.remove_expired(now_ms, limit);
         }
         if removed > 0 {
             self.effects.expired_fields += removed as u64;
             self.changed(key, T::CLASS, T::EXPIRED);
-            if tells {
-                self.tell_expired_parts(key, T::REMOVE, &told);
+            if propagates {
+                self.propagate_expired_elements(key, T::REMOVE, &expired_names);
             }
             self.remove_if_empty::<T>(key);
         }
@@ -236,8 +236,8 @@ impl WriteCx<'_> {
     }
 
     /// Registers the collection at `key` for active expiration after elements were given a TTL.
-    pub fn note_deadlines(&mut self, key: &Key<'_>) {
-        self.keyspace.database_mut(self.db).note_deadlines(key);
+    pub fn track_element_expiry(&mut self, key: &Key<'_>) {
+        self.keyspace.database_mut(self.db).track_element_expiry(key);
     }
 }
 

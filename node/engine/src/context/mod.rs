@@ -13,7 +13,7 @@ mod read;
 mod write;
 
 pub use fields::Expiring;
-pub use read::{Lookups, ReadCx};
+pub use read::{LookupStats, ReadCx};
 pub use write::WriteCx;
 
 pub use crate::keyspace::Expiry;

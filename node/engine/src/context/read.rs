@@ -4,7 +4,7 @@ use core::cell::{Cell, RefCell};
 
 use crate::command::{Args, CommandTable};
 use crate::error::{Result, WRONG_TYPE};
-use crate::keyspace::access::{self, Clock};
+use crate::keyspace::usage::{self, AccessClock};
 use crate::keyspace::{Collection, Database, Entry, Key, Keyspace, StringRef, ValueRef};
 use crate::rng::Rng;
 use crate::scripting::Scripting;
@@ -21,7 +21,7 @@ pub struct ReadCx<'e> {
     pub(crate) expiry_ms: u64,
     pub(crate) version: u32,
     pub(crate) rng: RefCell<Rng>,
-    pub(crate) lookups: &'e Lookups,
+    pub(crate) lookups: &'e LookupStats,
     /// Whether lookups update the keys' LRU/LFU metadata.
     pub(crate) touches: bool,
     /// Whether a script has called the command.
@@ -30,14 +30,14 @@ pub struct ReadCx<'e> {
 
 /// Keyspace hit and miss counters. They are local to the node and not replicated.
 #[derive(Debug, Default)]
-pub struct Lookups {
+pub struct LookupStats {
     /// `keyspace_hits`
     pub hits: Cell<u64>,
     /// `keyspace_misses`
     pub misses: Cell<u64>,
 }
 
-impl Lookups {
+impl LookupStats {
     pub fn reset(&self) {
         self.hits.set(0);
         self.misses.set(0);
@@ -67,7 +67,7 @@ impl<'e> ReadCx<'e> {
 
     /// Returns whether the behavior of engine `version` is enabled; see [`crate::version`].
     #[inline]
-    pub fn knows(&self, version: u32) -> bool {
+    pub fn supports(&self, version: u32) -> bool {
         self.version >= version
     }
 
@@ -127,18 +127,18 @@ impl<'e> ReadCx<'e> {
     }
 
     #[inline]
-    fn clock(&self) -> Clock {
-        Clock { now_ms: self.now_ms, track_frequency: self.settings.track_frequency }
+    fn clock(&self) -> AccessClock {
+        AccessClock { now_ms: self.now_ms, track_frequency: self.settings.track_frequency }
     }
 
     /// Returns the seconds since an entry was last accessed. Not meaningful under an LFU policy.
     pub fn idle_seconds_of(&self, entry: &Entry) -> u32 {
-        access::idle_seconds(entry.access(), self.now_ms)
+        usage::idle_seconds(entry.access(), self.now_ms)
     }
 
     /// Returns an entry's logarithmic LFU counter. Meaningful only under an LFU policy.
     pub fn frequency_of(&self, entry: &Entry) -> u8 {
-        access::frequency(entry.access(), self.now_ms)
+        usage::frequency(entry.access(), self.now_ms)
     }
 
     #[inline]

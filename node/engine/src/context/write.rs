@@ -5,10 +5,10 @@ use quoris_resp::Writer;
 use crate::command::{Args, Command, CommandTable, Run};
 use crate::effects::{Effect, Effects, EventClass, Interests};
 use crate::error::{Result, WRONG_TYPE};
-use crate::growth::{REPEATED_WORDS_MIN, check_repeated_sources};
-use crate::keyspace::access::Clock;
+use crate::growth::{REPEATED_ARGS_MIN, check_repeated_sources};
+use crate::keyspace::usage::AccessClock;
 use crate::keyspace::{
-    Before, Collection, Content, Entry, Expiry, Key, KeyHasher, Keyspace, Rebuild, StringRef,
+    PriorState, Collection, Content, Entry, Expiry, Key, KeyHasher, Keyspace, ValueBuilder, StringRef,
     Value, ValueRef,
 };
 use crate::propagation;
@@ -60,7 +60,7 @@ impl WriteCx<'_> {
 
     /// Returns whether this entry enables the behavior of engine `version`; see [`crate::version`].
     #[inline]
-    pub fn knows(&self, version: u32) -> bool {
+    pub fn supports(&self, version: u32) -> bool {
         self.version >= version
     }
 
@@ -201,7 +201,7 @@ impl WriteCx<'_> {
     }
 
     /// Like [`WriteCx::put`], but sends the `new` notification even if the key existed.
-    pub fn put_anew(&mut self, key: &Key<'_>, value: Value, expiry: Expiry) {
+    pub fn put_as_new(&mut self, key: &Key<'_>, value: Value, expiry: Expiry) {
         let replaces = self.entry(key).is_some();
         self.put(key, value, expiry);
         if replaces {
@@ -259,10 +259,10 @@ impl WriteCx<'_> {
     }
 
     /// Sets a key's idle time in seconds or its LFU counter, whichever the eviction policy tracks.
-    pub(crate) fn mark_used(&mut self, key: &Key<'_>, idle: Option<u64>, frequency: Option<u8>) {
+    pub(crate) fn set_lru_or_lfu(&mut self, key: &Key<'_>, idle: Option<u64>, frequency: Option<u8>) {
         let clock = self.clock();
         if let Some(entry) = self.keyspace.database_mut(self.db).get_mut(key)
-            && let Some(record) = clock.as_if(idle, frequency)
+            && let Some(record) = clock.encode(idle, frequency)
         {
             entry.set_access(record);
         }
@@ -288,7 +288,7 @@ impl WriteCx<'_> {
     /// Returns a deep copy of a key's value, and its expiration time.
     pub fn copy_of(&self, key: &Key<'_>) -> Option<(Value, Expiry)> {
         let entry = self.entry(key)?;
-        let value = Rebuild::new(self.keyspace.hasher()).copy(entry.value());
+        let value = ValueBuilder::new(self.keyspace.hasher()).copy(entry.value());
         Some((value, entry.expire_at_ms().map_or(Expiry::Clear, Expiry::At)))
     }
 
@@ -363,8 +363,8 @@ impl WriteCx<'_> {
 
     /// Signals that a blocking command found no data. The reply that it writes is used only if the
     /// client cannot block.
-    pub fn found_nothing(&mut self) {
-        self.effects.found_nothing = true;
+    pub fn mark_would_block(&mut self) {
+        self.effects.would_block = true;
     }
 
     /// Records a modification of `key` and sends its keyspace notification. Call it once per key
@@ -390,10 +390,10 @@ impl WriteCx<'_> {
         args: Args<'_>,
         reply: &mut Writer<'_>,
     ) -> Result {
-        if args.len() > REPEATED_WORDS_MIN && self.knows(RESOURCE_LIMITS) {
+        if args.len() > REPEATED_ARGS_MIN && self.supports(RESOURCE_LIMITS) {
             check_repeated_sources(self.keyspace, self.db, command, &args)?;
         }
-        if self.effects.told.is_on() {
+        if self.effects.replication.is_enabled() {
             return propagation::run(self, command, args, reply);
         }
         let Run::Write(handler) = command.run else {
@@ -413,7 +413,7 @@ impl WriteCx<'_> {
     }
 
     /// Wakes the clients blocked on `key`. Call it after [`WriteCx::changed_silently`].
-    pub fn ready(&mut self, key: &Key<'_>) {
+    pub fn signal_ready(&mut self, key: &Key<'_>) {
         if self.interests.touched {
             self.effects.list.push(Effect::Ready { db: self.db, key: key.bytes.to_vec() });
         }
@@ -429,17 +429,17 @@ impl WriteCx<'_> {
 
     /// Returns the clock for LRU/LFU updates.
     #[inline]
-    pub(crate) fn clock(&self) -> Clock {
-        Clock { now_ms: self.stamp_ms, track_frequency: self.settings.track_frequency }
+    pub(crate) fn clock(&self) -> AccessClock {
+        AccessClock { now_ms: self.stamp_ms, track_frequency: self.settings.track_frequency }
     }
 
     #[inline]
     fn store(&mut self, key: &Key<'_>, content: Content<'_>, expiry: Expiry) {
         let clock = self.clock();
         match self.keyspace.upsert(self.db, key, content, expiry, self.now_ms, clock) {
-            Before::Live => {}
-            Before::Missing => self.notify(EventClass::New, "new", key),
-            Before::Expired => {
+            PriorState::Live => {}
+            PriorState::Missing => self.notify(EventClass::New, "new", key),
+            PriorState::Expired => {
                 self.effects.expired += 1;
                 self.changed(key, EventClass::Expired, "expired");
                 self.notify(EventClass::New, "new", key);

@@ -7,7 +7,7 @@ use super::library::Header;
 use super::{Functions, Library};
 use crate::command::Args;
 use crate::error::{CommandError, Result};
-use crate::rdb::{FUNCTION, FUNCTION_BEFORE_RELEASE, Input, RdbError, unsealed};
+use crate::rdb::{FUNCTION, FUNCTION_PRE_GA, Input, RdbError, payload_body};
 use crate::scripting::ScriptHost;
 
 const NOT_FOUND: CommandError = CommandError::fixed("ERR Library not found");
@@ -20,7 +20,7 @@ const BAD_PAYLOAD: CommandError =
     CommandError::fixed("ERR DUMP payload version or checksum are wrong");
 const NOT_A_FUNCTION: CommandError = CommandError::fixed("ERR given type is not a function");
 const TOO_OLD: CommandError = CommandError::fixed("ERR Pre-release function format not supported.");
-const CUT_OFF: CommandError = CommandError::fixed("ERR Failed loading library payload");
+const TRUNCATED: CommandError = CommandError::fixed("ERR Failed loading library payload");
 const TOO_LARGE: CommandError =
     CommandError::fixed("ERR The libraries of a payload may expand to at most 16 MiB");
 
@@ -49,7 +49,7 @@ pub(crate) enum Policy {
 
 /// The reply to a successful change.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Answer {
+pub(crate) enum ChangeReply {
     /// `OK`.
     Done,
     /// The name of the library that was loaded.
@@ -61,7 +61,7 @@ impl<'a> Change<'a> {
     ///
     /// # Errors
     /// Returns Redis's error for an invalid option.
-    pub(crate) fn of(args: &Args<'a>) -> Result<Self> {
+    pub(crate) fn parse(args: &Args<'a>) -> Result<Self> {
         let is = |word: &str| args[1].eq_ignore_ascii_case(word.as_bytes());
         if is("load") {
             return Self::load(args);
@@ -118,33 +118,33 @@ impl Functions {
     ///
     /// # Errors
     /// Returns Redis's error reply for the failed command.
-    pub(crate) fn make(&mut self, change: Change<'_>, host: &mut dyn ScriptHost) -> Result<Answer> {
+    pub(crate) fn apply(&mut self, change: Change<'_>, host: &mut dyn ScriptHost) -> Result<ChangeReply> {
         match change {
             Change::Load { source, replace } => return self.load(source, replace, host),
             Change::Delete { name } => self.delete(name)?,
             Change::Flush => self.clear(),
             Change::Restore { payload, policy } => self.restore_payload(payload, policy, host)?,
         }
-        Ok(Answer::Done)
+        Ok(ChangeReply::Done)
     }
 
-    fn load(&mut self, source: &[u8], replace: bool, host: &mut dyn ScriptHost) -> Result<Answer> {
+    fn load(&mut self, source: &[u8], replace: bool, host: &mut dyn ScriptHost) -> Result<ChangeReply> {
         let header = Header::parse(source)?;
         let name = String::from(header.name());
         if !replace && self.libraries.contains_key(&name) {
-            if !self.is_unasked(&name, source) {
+            if !self.is_preloaded(&name, source) {
                 return Err(CommandError::text(format!("ERR Library '{name}' already exists")));
             }
-            self.unasked.remove(&name);
+            self.preloaded.remove(&name);
         } else {
             self.link(header.load(host)?)?;
         }
-        Ok(Answer::Loaded(name))
+        Ok(ChangeReply::Loaded(name))
     }
 
     fn delete(&mut self, name: &[u8]) -> Result {
         let name = core::str::from_utf8(name).map_err(|_| NOT_FOUND)?;
-        let found = self.unlink(name) || self.departed.remove(name);
+        let found = self.unlink(name) || self.predeleted.remove(name);
         if found { Ok(()) } else { Err(NOT_FOUND) }
     }
 
@@ -167,7 +167,7 @@ impl Functions {
             if policy != Policy::Append || !self.libraries.contains_key(name) {
                 continue;
             }
-            if !self.is_unasked(name, &library.source) {
+            if !self.is_preloaded(name, &library.source) {
                 return Err(CommandError::text(format!("ERR Library {name} already exists")));
             }
         }
@@ -181,18 +181,18 @@ impl Functions {
 
 /// Loads the libraries in a `FUNCTION DUMP` payload.
 fn read_payload(payload: &[u8], host: &mut dyn ScriptHost) -> Result<Functions> {
-    let mut input = Input::new(unsealed(payload).map_err(|_| BAD_PAYLOAD)?);
+    let mut input = Input::new(payload_body(payload).map_err(|_| BAD_PAYLOAD)?);
     input.expansion_left = DECOMPRESSED_BYTES_MAX;
     let mut restored = Functions::default();
     while !input.is_empty() {
         match input.byte() {
             Ok(FUNCTION) => {}
-            Ok(FUNCTION_BEFORE_RELEASE) => return Err(TOO_OLD),
+            Ok(FUNCTION_PRE_GA) => return Err(TOO_OLD),
             _ => return Err(NOT_A_FUNCTION),
         }
         let source = input.string().map_err(|error| match error {
             RdbError::TooLarge => TOO_LARGE,
-            _ => CUT_OFF,
+            _ => TRUNCATED,
         })?;
         restored.load(&source, false, host)?;
     }

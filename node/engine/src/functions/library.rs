@@ -9,7 +9,7 @@ use alloc::vec::Vec;
 
 use crate::command::Args;
 use crate::error::{CommandError, Result};
-use crate::scripting::{Part, Registered, Script, ScriptFlags, ScriptHost, Sha};
+use crate::scripting::{ScriptKind, RegisteredFunction, Script, ScriptFlags, ScriptHost, Sha};
 
 const NO_METADATA: CommandError = CommandError::fixed("ERR Missing library metadata");
 const BAD_METADATA: CommandError = CommandError::fixed("ERR Invalid library metadata");
@@ -97,9 +97,9 @@ impl<'a> Header<'a> {
         let sha = Sha::of(&source);
         let script = |part, flags| {
             let (source, begin) = (Rc::clone(&source), self.begin);
-            Rc::new(Script { sha, source, begin, flags, part })
+            Rc::new(Script { sha, source, begin, flags, kind: part })
         };
-        let program = script(Part::Library, ScriptFlags::NONE);
+        let program = script(ScriptKind::Library, ScriptFlags::NONE);
         let failed =
             |what: &str, why: String| CommandError::text(format!("ERR Error {what}: {why}"));
         host.compile(&program).map_err(|why| failed("compiling function", why))?;
@@ -108,8 +108,8 @@ impl<'a> Header<'a> {
         if registered.is_empty() {
             return Err(NO_FUNCTIONS);
         }
-        let functions = registered.into_iter().map(|Registered { name, description, flags }| {
-            let part = Part::Function(name.as_str().into());
+        let functions = registered.into_iter().map(|RegisteredFunction { name, description, flags }| {
+            let part = ScriptKind::Function(name.as_str().into());
             Function { name, description, script: script(part, flags) }
         });
         Ok(Library { functions: functions.collect(), name: self.name, source })

@@ -30,14 +30,14 @@ use alloc::rc::Rc;
 use alloc::string::String;
 use alloc::vec::Vec;
 
-pub(crate) use self::change::{Answer, Change};
+pub(crate) use self::change::{ChangeReply, Change};
 pub(crate) use self::library::Library;
 pub use self::plan::FunctionPlan;
 use crate::error::Result;
 use crate::scripting::{Script, ScriptHost};
 
 /// Maximum number of names kept in `predeleted`.
-const DEPARTED_MAX: usize = 1000;
+const PREDELETED_MAX: usize = 1000;
 
 /// The libraries of a shard.
 #[derive(Clone, Debug, Default)]
@@ -46,11 +46,11 @@ pub(crate) struct Functions {
     /// All functions by lowercase name, since function names are case-insensitive.
     by_name: BTreeMap<String, Rc<Script>>,
     /// Sources restored from a snapshot, waiting for a script host to load them.
-    asleep: Vec<Vec<u8>>,
+    pending_sources: Vec<Vec<u8>>,
     /// Version of the cluster-wide record, or 0 if none was adopted.
     version: u64,
-    unasked: BTreeSet<String>,
-    departed: BTreeSet<String>,
+    preloaded: BTreeSet<String>,
+    predeleted: BTreeSet<String>,
 }
 
 impl Functions {
@@ -70,8 +70,8 @@ impl Functions {
 
     /// Iterates over the source of all libraries, in order.
     pub(crate) fn sources(&self) -> impl Iterator<Item = &[u8]> {
-        let awake = self.libraries.values().map(|library| &*library.source);
-        awake.chain(self.asleep.iter().map(Vec::as_slice))
+        let loaded = self.libraries.values().map(|library| &*library.source);
+        loaded.chain(self.pending_sources.iter().map(Vec::as_slice))
     }
 
     /// Returns the version of the adopted cluster-wide record.
@@ -112,7 +112,7 @@ impl Functions {
         for function in &library.functions {
             self.by_name.insert(function.name.to_ascii_lowercase(), Rc::clone(&function.script));
         }
-        self.departed.remove(&library.name);
+        self.predeleted.remove(&library.name);
         self.libraries.insert(library.name.clone(), Rc::new(library));
         Ok(())
     }
@@ -123,15 +123,15 @@ impl Functions {
         for function in &library.functions {
             self.by_name.remove(&function.name.to_ascii_lowercase());
         }
-        self.unasked.remove(name);
+        self.preloaded.remove(name);
         true
     }
 
     /// Returns whether this exact library was loaded through another shard and not yet requested
     /// here.
-    fn is_unasked(&self, name: &str, source: &[u8]) -> bool {
+    fn is_preloaded(&self, name: &str, source: &[u8]) -> bool {
         let same = self.libraries.get(name).is_some_and(|library| *library.source == *source);
-        same && self.unasked.contains(name)
+        same && self.preloaded.contains(name)
     }
 
     /// Whether both hold the same libraries.
@@ -155,27 +155,27 @@ impl Functions {
         if version <= self.version {
             return Ok(false);
         }
-        let mut next = Functions { version, departed: self.departed.clone(), ..Self::default() };
+        let mut next = Functions { version, predeleted: self.predeleted.clone(), ..Self::default() };
         for source in sources {
             let header = library::Header::parse(source)?;
             let known = self.libraries.get(header.name()).filter(|known| *known.source == *source);
             let name = header.name().into();
-            if if known.is_some() { self.unasked.contains(&name) } else { !is_ours } {
-                next.unasked.insert(name);
+            if if known.is_some() { self.preloaded.contains(&name) } else { !is_ours } {
+                next.preloaded.insert(name);
             }
             next.link(match known {
                 Some(known) => Library::clone(known),
                 None => header.load(host)?,
             })?;
         }
-        let gone = self.libraries.keys().filter(|name| !next.libraries.contains_key(*name));
+        let deleted = self.libraries.keys().filter(|name| !next.libraries.contains_key(*name));
         if is_ours {
-            gone.for_each(|name| _ = next.departed.remove(name));
+            deleted.for_each(|name| _ = next.predeleted.remove(name));
         } else {
-            next.departed.extend(gone.cloned());
+            next.predeleted.extend(deleted.cloned());
         }
-        while next.departed.len() > DEPARTED_MAX {
-            next.departed.pop_first();
+        while next.predeleted.len() > PREDELETED_MAX {
+            next.predeleted.pop_first();
         }
         *self = next;
         Ok(true)
@@ -184,15 +184,15 @@ impl Functions {
     /// Clears the cluster synchronization state but keeps the libraries.
     pub(crate) fn leave_cluster(&mut self) {
         self.version = 0;
-        self.unasked.clear();
-        self.departed.clear();
+        self.preloaded.clear();
+        self.predeleted.clear();
     }
 
     /// Records that a client has now sent this shard the load or delete for these libraries.
-    pub(crate) fn asked<'a>(&mut self, names: impl Iterator<Item = &'a [u8]>) {
+    pub(crate) fn mark_requested<'a>(&mut self, names: impl Iterator<Item = &'a [u8]>) {
         for name in names.filter_map(|name| core::str::from_utf8(name).ok()) {
-            self.unasked.remove(name);
-            self.departed.remove(name);
+            self.preloaded.remove(name);
+            self.predeleted.remove(name);
         }
     }
 }

@@ -15,8 +15,8 @@ use crate::rdb::{FUNCTION, RdbError, save_string};
 use crate::scripting::ScriptHost;
 
 const VERSION: &str = "quoris-functions-version";
-const UNASKED: &str = "quoris-functions-unasked";
-const DEPARTED: &str = "quoris-functions-departed";
+const PRELOADED: &str = "quoris-functions-unasked";
+const PREDELETED: &str = "quoris-functions-departed";
 
 impl Functions {
     /// Appends a record for each library.
@@ -32,8 +32,8 @@ impl Functions {
         if self.version > 0 {
             field(VERSION, self.version.to_string().as_bytes());
         }
-        self.unasked.iter().for_each(|name| field(UNASKED, name.as_bytes()));
-        self.departed.iter().for_each(|name| field(DEPARTED, name.as_bytes()));
+        self.preloaded.iter().for_each(|name| field(PRELOADED, name.as_bytes()));
+        self.predeleted.iter().for_each(|name| field(PREDELETED, name.as_bytes()));
     }
 
     /// Loads an auxiliary field. Returns false if the field is not about functions.
@@ -42,21 +42,21 @@ impl Functions {
     /// Fails if the value is not in the format that [`Functions::save_fields`] writes.
     pub(crate) fn load_field(&mut self, name: &str, value: &[u8]) -> Result<bool, RdbError> {
         const BAD: RdbError = RdbError::Corrupt("function metadata field");
-        if !matches!(name, VERSION | UNASKED | DEPARTED) {
+        if !matches!(name, VERSION | PRELOADED | PREDELETED) {
             return Ok(false);
         }
         let value = core::str::from_utf8(value).map_err(|_| BAD)?;
         match name {
             VERSION => self.version = value.parse().map_err(|_| BAD)?,
-            UNASKED => _ = self.unasked.insert(String::from(value)),
-            _ => _ = self.departed.insert(String::from(value)),
+            PRELOADED => _ = self.preloaded.insert(String::from(value)),
+            _ => _ = self.predeleted.insert(String::from(value)),
         }
         Ok(true)
     }
 
     /// Queues a library from a snapshot. It becomes callable after [`Functions::load_pending`].
     pub(crate) fn restore(&mut self, source: &[u8]) {
-        self.asleep.push(source.to_vec());
+        self.pending_sources.push(source.to_vec());
     }
 
     /// Loads the libraries queued by [`Functions::restore`].
@@ -64,13 +64,13 @@ impl Functions {
     /// # Panics
     /// Panics if a library fails to load. It loaded when its log entry was applied, so continuing
     /// without it would make this replica diverge.
-    pub(crate) fn wake(&mut self, host: &mut dyn ScriptHost) {
-        let unasked = core::mem::take(&mut self.unasked);
-        for source in core::mem::take(&mut self.asleep) {
+    pub(crate) fn load_pending(&mut self, host: &mut dyn ScriptHost) {
+        let preloaded = core::mem::take(&mut self.preloaded);
+        for source in core::mem::take(&mut self.pending_sources) {
             let loaded = Header::parse(&source).and_then(|header| header.load(host));
             let linked = loaded.and_then(|library| self.link(library));
             linked.expect("a previously loaded library must load again");
         }
-        self.unasked = unasked;
+        self.preloaded = preloaded;
     }
 }

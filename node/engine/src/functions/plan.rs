@@ -4,7 +4,7 @@ use alloc::vec::Vec;
 
 use quoris_resp::Writer;
 
-use super::{Answer, Change, Functions};
+use super::{ChangeReply, Change, Functions};
 use crate::command::Args;
 use crate::engine::Engine;
 use crate::error::Result;
@@ -12,17 +12,17 @@ use crate::error::Result;
 /// The result of a successful dry run.
 #[derive(Debug)]
 pub struct FunctionPlan {
-    answer: Answer,
+    reply: ChangeReply,
     /// Source of all libraries after the change, or `None` if they are unchanged.
     pub sources: Option<Vec<Vec<u8>>>,
     /// If the libraries are unchanged: the names whose load or delete this shard had not yet
     /// received.
-    pub asked: Vec<Vec<u8>>,
+    pub requested: Vec<Vec<u8>>,
 }
 
 impl FunctionPlan {
-    pub fn answer(&self, reply: &mut Writer<'_>) {
-        self.answer.write(reply);
+    pub fn write_reply(&self, reply: &mut Writer<'_>) {
+        self.reply.write(reply);
     }
 }
 
@@ -40,11 +40,11 @@ impl Functions {
     }
 }
 
-impl Answer {
+impl ChangeReply {
     pub(crate) fn write(&self, reply: &mut Writer<'_>) {
         match self {
-            Answer::Done => reply.ok(),
-            Answer::Loaded(name) => reply.bulk(name.as_bytes()),
+            ChangeReply::Done => reply.ok(),
+            ChangeReply::Loaded(name) => reply.bulk(name.as_bytes()),
         }
     }
 }
@@ -60,18 +60,18 @@ impl Engine {
     /// # Errors
     /// Returns the error reply that the request would produce.
     pub fn plan_functions(&self, args: &Args<'_>) -> Result<FunctionPlan> {
-        let change = Change::of(args)?;
-        let now = &self.scripting.functions;
-        let mut next = now.clone();
-        let answer = next.make(change, self.scripting.borrow_host()?.get())?;
-        if !next.is_same(now) {
+        let change = Change::parse(args)?;
+        let current = &self.scripting.functions;
+        let mut next = current.clone();
+        let answer = next.apply(change, self.scripting.borrow_host()?.get())?;
+        if !next.is_same(current) {
             let sources = next.sources().map(<[u8]>::to_vec).collect();
-            return Ok(FunctionPlan { answer, sources: Some(sources), asked: Vec::new() });
+            return Ok(FunctionPlan { reply: answer, sources: Some(sources), requested: Vec::new() });
         }
-        let unasked = now.unasked.difference(&next.unasked);
-        let asked = unasked.chain(now.departed.difference(&next.departed));
-        let asked = asked.map(|name| name.as_bytes().to_vec()).collect();
-        Ok(FunctionPlan { answer, sources: None, asked })
+        let preloaded = current.preloaded.difference(&next.preloaded);
+        let requested = preloaded.chain(current.predeleted.difference(&next.predeleted));
+        let requested = requested.map(|name| name.as_bytes().to_vec()).collect();
+        Ok(FunctionPlan { reply: answer, sources: None, requested })
     }
 
     /// Checks that the libraries of `other`, which has no script host yet, load with this engine's
@@ -83,7 +83,7 @@ impl Engine {
         let mut host = self.scripting.borrow_host()?;
         let mut trial = Functions::default();
         other.scripting.functions.sources().try_for_each(|source| {
-            trial.make(Change::Load { source, replace: false }, host.get()).map(|_| ())
+            trial.apply(Change::Load { source, replace: false }, host.get()).map(|_| ())
         })
     }
 
@@ -91,7 +91,7 @@ impl Engine {
     /// and function synchronization state.
     pub fn leave_cluster(&mut self) {
         self.settings.several_shards = false;
-        self.keyspace.forget_moves();
+        self.keyspace.reset_migrations();
         self.scripting.functions.leave_cluster();
     }
 
@@ -101,9 +101,9 @@ impl Engine {
     }
 
     /// Returns whether the requests for all `names` were recorded; see [`FunctionPlan::requested`].
-    pub fn have_been_asked(&self, names: &[Vec<u8>]) -> bool {
-        let now = &self.scripting.functions;
-        let is_open = |name: &str| now.unasked.contains(name) || now.departed.contains(name);
+    pub fn are_function_requests_recorded(&self, names: &[Vec<u8>]) -> bool {
+        let current = &self.scripting.functions;
+        let is_open = |name: &str| current.preloaded.contains(name) || current.predeleted.contains(name);
         !names.iter().any(|name| core::str::from_utf8(name).is_ok_and(is_open))
     }
 

@@ -6,17 +6,17 @@ use alloc::vec::Vec;
 use core::ops::ControlFlow;
 
 use super::Expiry;
-use super::access::Clock;
+use super::usage::AccessClock;
 use super::detached::Detached;
-use super::earliest::Earliest;
+use super::min_tree::MinTree;
 use super::key::{Key, KeyHasher};
 use super::layout::Entry;
 use super::prefetch;
 use super::table::SlotTable;
 use super::value::Content;
-use super::watch::Watch;
+use super::write_hooks::WriteHooks;
 use crate::slot::{SLOT_COUNT, Slot};
-use crate::slots::Away;
+use crate::slots::UnservedSlots;
 
 /// Number of slots per group. Per-group key counts make finding the nth key fast.
 const GROUP_LEN: usize = 128;
@@ -30,7 +30,7 @@ pub struct Database {
     groups: Vec<usize>,
     /// Per-slot lower bound on the next expiration; see [`super::active_expire`]. Allocated with
     /// the first TTL.
-    pub(super) due: Earliest,
+    pub(super) expiry_bounds: MinTree,
     keys: usize,
     keys_expiring: usize,
     keys_blessed: usize,
@@ -39,15 +39,15 @@ pub struct Database {
     /// Entries whose mark differs from this one have not been saved yet; see [`super::saving`].
     pub(super) mark: bool,
     /// Present while a snapshot or slot migration must observe writes.
-    pub(super) watch: Option<Box<Watch>>,
+    pub(super) hooks: Option<Box<WriteHooks>>,
     /// The slots that are not served, if there are any.
-    pub(super) away: Option<Arc<Away>>,
+    pub(super) unserved: Option<Arc<UnservedSlots>>,
     pub(super) detached: Detached,
 }
 
 /// The state of a key before it was written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Before {
+pub enum PriorState {
     Missing,
     Expired,
     Live,
@@ -57,12 +57,12 @@ impl Database {
     /// Returns the number of keys, including expired ones. Like the other methods, it excludes keys
     /// staged by a slot import unless stated otherwise.
     pub fn len(&self) -> usize {
-        let Some(away) = &self.away else { return self.keys };
-        self.keys - away.staged.iter().map(|slot| self.all_of_len(slot)).sum::<usize>()
+        let Some(unserved) = &self.unserved else { return self.keys };
+        self.keys - unserved.staged.iter().map(|slot| self.slot_len_with_staged(slot)).sum::<usize>()
     }
 
     /// Returns the number of keys, including staged ones.
-    pub(crate) fn all_len(&self) -> usize {
+    pub(crate) fn len_with_staged(&self) -> usize {
         self.keys
     }
 
@@ -72,7 +72,7 @@ impl Database {
 
     /// Returns the number of keys with a TTL. It is approximate during a slot migration.
     pub fn expiring_len(&self) -> usize {
-        if self.away.is_none() { self.keys_expiring } else { self.keys_expiring.min(self.len()) }
+        if self.unserved.is_none() { self.keys_expiring } else { self.keys_expiring.min(self.len()) }
     }
 
     /// Returns the number of keys that are exempt from eviction.
@@ -95,18 +95,18 @@ impl Database {
 
     /// How many keys a slot holds, expired ones included.
     pub fn slot_len(&self, slot: Slot) -> usize {
-        if self.hides(slot) { 0 } else { self.all_of_len(slot) }
+        if self.is_staged(slot) { 0 } else { self.slot_len_with_staged(slot) }
     }
 
     /// Returns the number of keys in a slot, including staged ones.
-    pub(crate) fn all_of_len(&self, slot: Slot) -> usize {
+    pub(crate) fn slot_len_with_staged(&self, slot: Slot) -> usize {
         self.slots.get(slot.index()).map_or(0, SlotTable::len)
     }
 
     /// Returns whether a slot is being imported, which hides its keys from clients.
     #[inline]
-    pub(super) fn hides(&self, slot: Slot) -> bool {
-        self.away.as_ref().is_some_and(|away| away.staged.contains(slot))
+    pub(super) fn is_staged(&self, slot: Slot) -> bool {
+        self.unserved.as_ref().is_some_and(|unserved| unserved.staged.contains(slot))
     }
 
     /// Returns the memory used by entries, excluding tables and the elements of collections.
@@ -117,7 +117,7 @@ impl Database {
     /// Returns the memory used by the tables. Visits all slots.
     pub fn table_bytes(&self) -> usize {
         let tables: usize = self.slots.iter().map(SlotTable::allocated).sum();
-        tables + self.due.allocated() + self.slots.capacity() * size_of::<SlotTable>()
+        tables + self.expiry_bounds.allocated() + self.slots.capacity() * size_of::<SlotTable>()
     }
 
     /// Fetches the header of a slot's table into the cache.
@@ -147,8 +147,8 @@ impl Database {
     #[inline]
     pub fn get_mut(&mut self, key: &Key<'_>) -> Option<&mut Entry> {
         let entry = self.slots.get_mut(key.slot.index())?.find_mut(key.hash, key.bytes)?;
-        if let Some(watch) = &mut self.watch {
-            watch.changes(key, entry, self.mark);
+        if let Some(hooks) = &mut self.hooks {
+            hooks.before_modify(key, entry, self.mark);
         }
         Some(entry)
     }
@@ -162,11 +162,11 @@ impl Database {
         make: impl FnOnce() -> Entry,
     ) -> &mut Entry {
         let slot = key.slot.index();
-        match self.slots.get(slot).and_then(|table| table.place(key.hash, key.bytes)) {
-            Some(place) => {
-                let entry = self.slots[slot].at_mut(place);
-                if let Some(watch) = &mut self.watch {
-                    watch.changes(key, entry, self.mark);
+        match self.slots.get(slot).and_then(|table| table.locate(key.hash, key.bytes)) {
+            Some(location) => {
+                let entry = self.slots[slot].at_mut(location);
+                if let Some(hooks) = &mut self.hooks {
+                    hooks.before_modify(key, entry, self.mark);
                 }
                 entry
             }
@@ -183,9 +183,9 @@ impl Database {
         content: Content<'_>,
         expiry: Expiry,
         now_ms: u64,
-        clock: Clock,
+        clock: AccessClock,
         hasher: &KeyHasher,
-    ) -> (Before, Option<Entry>) {
+    ) -> (PriorState, Option<Entry>) {
         let found = match self.slots.get_mut(key.slot.index()) {
             Some(table) => table.find_mut(key.hash, key.bytes),
             None => None,
@@ -194,13 +194,13 @@ impl Database {
             let entry = Entry::new(key.bytes, content, expiry.at_ms());
             entry.mark_new(clock);
             self.insert(key, entry, hasher);
-            return (Before::Missing, None);
+            return (PriorState::Missing, None);
         };
         let (old_bytes, old_expiry) = (entry.allocated(), entry.expire_at_ms());
         let expired = old_expiry.is_some_and(|at| at <= now_ms);
-        let replaced = match &mut self.watch {
+        let replaced = match &mut self.hooks {
             None => entry.overwrite(content),
-            Some(watch) => watch.overwrite(key, entry, content, self.mark),
+            Some(hooks) => hooks.overwrite(key, entry, content, self.mark),
         };
         entry.mark_used(clock);
         let new_expiry = match expiry {
@@ -217,8 +217,8 @@ impl Database {
         let due_ms = entry.due_ms();
         self.entry_bytes = self.entry_bytes + entry.allocated() - old_bytes;
         self.count_expiry(old_expiry, new_expiry);
-        self.note_due(key, due_ms);
-        (if expired { Before::Expired } else { Before::Live }, replaced)
+        self.lower_expiry_bound(key, due_ms);
+        (if expired { PriorState::Expired } else { PriorState::Live }, replaced)
     }
 
     /// Inserts an entry. The key must not exist.
@@ -227,13 +227,13 @@ impl Database {
             self.slots.resize_with(SLOT_COUNT, SlotTable::default);
             self.groups.resize(SLOT_COUNT / GROUP_LEN, 0);
         }
-        if let Some(watch) = &mut self.watch {
-            watch.arrives(key);
+        if let Some(hooks) = &mut self.hooks {
+            hooks.on_insert(key);
         }
         entry.set_mark(self.mark);
         self.count_expiry(None, entry.expire_at_ms());
         self.keys_blessed += usize::from(entry.is_blessed());
-        self.note_due(key, entry.wind());
+        self.lower_expiry_bound(key, entry.refresh_expiry_hint());
         self.keys += 1;
         self.groups[key.slot.index() / GROUP_LEN] += 1;
         self.entry_bytes += entry.allocated();
@@ -243,8 +243,8 @@ impl Database {
     /// Removes an entry and returns it.
     pub fn remove(&mut self, key: &Key<'_>, hasher: &KeyHasher) -> Option<Entry> {
         let entry = self.unlink(key, hasher)?;
-        if let Some(watch) = &mut self.watch {
-            watch.changes(key, &entry, self.mark);
+        if let Some(hooks) = &mut self.hooks {
+            hooks.before_modify(key, &entry, self.mark);
         }
         Some(entry)
     }
@@ -253,9 +253,9 @@ impl Database {
     /// it.
     pub(super) fn delete(&mut self, key: &Key<'_>, hasher: &KeyHasher) -> (bool, Option<Entry>) {
         let Some(entry) = self.unlink(key, hasher) else { return (false, None) };
-        let left = match &mut self.watch {
+        let left = match &mut self.hooks {
             None => Some(entry),
-            Some(watch) => watch.departs(key, entry, self.mark),
+            Some(hooks) => hooks.on_delete(key, entry, self.mark),
         };
         (true, left)
     }
@@ -263,21 +263,21 @@ impl Database {
     fn unlink(&mut self, key: &Key<'_>, hasher: &KeyHasher) -> Option<Entry> {
         let table = self.slots.get_mut(key.slot.index())?;
         let entry = table.remove(key.hash, key.bytes, hasher)?;
-        self.uncount(key.slot, 1);
-        self.forget(&entry);
+        self.subtract_keys(key.slot, 1);
+        self.subtract_entry(&entry);
         Some(entry)
     }
 
     /// Subtracts `keys` removed from `slot` from the key counts.
     #[inline]
-    pub(super) fn uncount(&mut self, slot: Slot, keys: usize) {
+    pub(super) fn subtract_keys(&mut self, slot: Slot, keys: usize) {
         self.keys -= keys;
         self.groups[slot.index() / GROUP_LEN] -= keys;
     }
 
     /// Subtracts a removed entry from the TTL, blessed and memory counters.
     #[inline]
-    pub(super) fn forget(&mut self, entry: &Entry) {
+    pub(super) fn subtract_entry(&mut self, entry: &Entry) {
         self.count_expiry(entry.expire_at_ms(), None);
         self.keys_blessed -= usize::from(entry.is_blessed());
         self.entry_bytes -= entry.allocated();
@@ -291,7 +291,7 @@ impl Database {
         let (new_bytes, due_ms) = (entry.allocated(), entry.due_ms());
         self.entry_bytes = self.entry_bytes + new_bytes - old_bytes;
         self.count_expiry(old, at_ms);
-        self.note_due(key, due_ms);
+        self.lower_expiry_bound(key, due_ms);
         true
     }
 
@@ -299,8 +299,8 @@ impl Database {
     pub fn grow_string(&mut self, key: &Key<'_>, len: usize) -> Option<&mut [u8]> {
         let table = self.slots.get_mut(key.slot.index())?;
         let entry = table.find_mut(key.hash, key.bytes)?;
-        if let Some(watch) = &mut self.watch {
-            watch.changes(key, entry, self.mark);
+        if let Some(hooks) = &mut self.hooks {
+            hooks.before_modify(key, entry, self.mark);
         }
         let old_bytes = entry.allocated();
         let len = entry.grow_string(len).len();
@@ -322,12 +322,12 @@ impl Database {
 
     /// Iterates over the entries of a slot in unspecified order.
     pub fn slot(&self, slot: Slot) -> impl Iterator<Item = &Entry> {
-        let is_seen = !self.hides(slot);
-        is_seen.then(|| self.all_of(slot)).into_iter().flatten()
+        let is_visible = !self.is_staged(slot);
+        is_visible.then(|| self.slot_with_staged(slot)).into_iter().flatten()
     }
 
     /// Like [`Database::slot`], but includes staged entries.
-    pub(crate) fn all_of(&self, slot: Slot) -> impl Iterator<Item = &Entry> {
+    pub(crate) fn slot_with_staged(&self, slot: Slot) -> impl Iterator<Item = &Entry> {
         self.slots.get(slot.index()).into_iter().flat_map(SlotTable::iter)
     }
 
@@ -339,7 +339,7 @@ impl Database {
         each: &mut dyn FnMut(&'a Entry) -> ControlFlow<()>,
     ) -> ControlFlow<()> {
         match self.slots.get(slot.index()) {
-            Some(table) if !self.hides(slot) => table.walk(0, hasher, &mut |_, entry| each(entry)),
+            Some(table) if !self.is_staged(slot) => table.walk(0, hasher, &mut |_, entry| each(entry)),
             _ => ControlFlow::Continue(()),
         }
     }
@@ -351,8 +351,8 @@ impl Database {
         hasher: &KeyHasher,
         each: &mut dyn FnMut(&'a Entry) -> ControlFlow<()>,
     ) -> ControlFlow<()> {
-        let mut seen = self.occupied().filter(|(slot, _)| !self.hides(*slot));
-        seen.try_for_each(|(_, table)| table.walk(0, hasher, &mut |_, entry| each(entry)))
+        let mut visible = self.occupied().filter(|(slot, _)| !self.is_staged(*slot));
+        visible.try_for_each(|(_, table)| table.walk(0, hasher, &mut |_, entry| each(entry)))
     }
 
     /// Iterates over all entries, including staged ones, in unspecified order.
@@ -374,9 +374,9 @@ impl Database {
     /// Returns the slot that holds the key at `index`, counting slot by slot. `index` must be below
     /// [`Database::len`].
     pub(super) fn slot_of_nth(&self, mut index: usize) -> Option<usize> {
-        if self.away.as_ref().is_some_and(|away| !away.staged.is_empty()) {
-            let mut seen = self.occupied().filter(|(slot, _)| !self.hides(*slot));
-            let found = seen.find(|(_, table)| skip(&mut index, table.len()));
+        if self.unserved.as_ref().is_some_and(|unserved| !unserved.staged.is_empty()) {
+            let mut visible = self.occupied().filter(|(slot, _)| !self.is_staged(*slot));
+            let found = visible.find(|(_, table)| skip(&mut index, table.len()));
             return found.map(|(slot, _)| slot.index());
         }
         let group = self.groups.iter().position(|&len| skip(&mut index, len))?;

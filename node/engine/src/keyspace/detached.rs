@@ -16,10 +16,10 @@ use super::key::Key;
 use super::layout::Entry;
 use crate::slot::Slot;
 use crate::slots::SlotSet;
-use crate::work::Work;
+use crate::work::WorkBudget;
 
 /// Number of entries freed between checks of the work budget.
-const AT_ONCE: usize = 32;
+const PURGE_BATCH: usize = 32;
 
 /// Tables whose entries are no longer in the database.
 #[derive(Debug, Default)]
@@ -31,7 +31,7 @@ pub(super) struct Detached {
 
 impl Detached {
     /// Marks all tables detached so far as not needed by a snapshot.
-    pub(super) fn is_saved(&mut self) {
+    pub(super) fn release_unsaved(&mut self) {
         self.tables.append(&mut self.unsaved);
     }
 }
@@ -43,9 +43,9 @@ impl Database {
             return;
         };
         let table = core::mem::take(table);
-        self.uncount(slot, table.len());
-        if !self.due.is_empty() {
-            self.due.set(slot.index(), u64::MAX);
+        self.subtract_keys(slot, table.len());
+        if !self.expiry_bounds.is_empty() {
+            self.expiry_bounds.set(slot.index(), u64::MAX);
         }
         let is_saving = self.saving().is_some();
         let tables = if is_saving { &mut self.detached.unsaved } else { &mut self.detached.tables };
@@ -53,18 +53,18 @@ impl Database {
     }
 
     /// Frees detached entries. Returns true if none remain that can be freed now.
-    fn purge(&mut self, garbage: &mut Vec<Garbage>, work: &mut Work) -> bool {
+    fn purge(&mut self, garbage: &mut Vec<Garbage>, work: &mut WorkBudget) -> bool {
         while let Some(table) = self.detached.tables.last_mut() {
-            if work.is_over() {
+            if work.is_exhausted() {
                 return false;
             }
-            let entries: Vec<Entry> = table.extract_if(|_| true).take(AT_ONCE).collect();
+            let entries: Vec<Entry> = table.extract_if(|_| true).take(PURGE_BATCH).collect();
             if table.is_empty() {
                 self.detached.tables.pop();
             }
-            work.count(1 + entries.len());
+            work.charge(1 + entries.len());
             for entry in entries {
-                self.forget(&entry);
+                self.subtract_entry(&entry);
                 garbage.extend(Garbage::of_entry(entry));
             }
         }
@@ -77,10 +77,10 @@ impl Database {
         let mut table = self.detached.unsaved.pop()?;
         let (len, mark) = (table.len(), self.mark);
         let unsaved: Vec<Entry> = table.extract_if(|entry| entry.mark() != mark).collect();
-        unsaved.iter().for_each(|entry| self.forget(entry));
+        unsaved.iter().for_each(|entry| self.subtract_entry(entry));
         if let Some(saving) = self.saving_mut() {
             for entry in unsaved {
-                saving.aside.push(entry);
+                saving.pre_images.push(entry);
             }
         }
         self.detached.tables.push(table);
@@ -94,7 +94,7 @@ impl Database {
             let found = table.find_entry(key.hash, |entry| entry.key() == key.bytes).ok()?;
             Some(found.remove().0)
         })?;
-        self.forget(&entry);
+        self.subtract_entry(&entry);
         Some(entry)
     }
 }
@@ -109,7 +109,7 @@ impl Keyspace {
 
     /// Runs one step of freeing detached slots. Returns true if it is done or must wait for a
     /// snapshot.
-    pub(crate) fn purge(&mut self, work: &mut Work) -> bool {
+    pub(crate) fn purge(&mut self, work: &mut WorkBudget) -> bool {
         let Keyspace { databases, garbage, .. } = self;
         databases.iter_mut().all(|database| database.purge(garbage, work))
     }

@@ -10,10 +10,10 @@ use alloc::vec::Vec;
 use super::database::Database;
 use super::layout::Entry;
 use super::value::{StringRef, ValueRef};
-use crate::types::{PIECE_BYTES, Removed};
+use crate::types::{BYTES_PER_ALLOCATION, Removed};
 
 /// Above this many allocations, handing a value off is cheaper than freeing it inline.
-const PIECES_MAX: usize = 512;
+const INLINE_FREE_ALLOCATIONS_MAX: usize = 512;
 
 /// Removed data that is slow to free. Dropping it frees the memory.
 #[derive(Debug)]
@@ -37,7 +37,7 @@ impl Garbage {
     /// Wraps removed elements if they are slow to free, otherwise drops them.
     #[inline]
     pub(super) fn of_part(part: impl Removed) -> Option<Garbage> {
-        let is_big = part.pieces() > PIECES_MAX;
+        let is_big = part.allocation_count() > INLINE_FREE_ALLOCATIONS_MAX;
         is_big.then(|| Garbage { _dropped: Dropped::Part { _part: Box::new(part) } })
     }
 
@@ -49,14 +49,14 @@ impl Garbage {
 /// Returns whether a value is slow to free.
 #[inline]
 fn is_big(value: ValueRef<'_>) -> bool {
-    let pieces = match value {
+    let allocations = match value {
         ValueRef::String(StringRef::Integer(_)) => return false,
-        ValueRef::String(StringRef::Bytes(bytes)) => bytes.len() / PIECE_BYTES,
-        ValueRef::List(list) => list.pieces() + list.byte_len() / PIECE_BYTES,
-        ValueRef::Set(set) => set.pieces(),
-        ValueRef::SortedSet(set) => set.pieces(),
-        ValueRef::Hash(hash) => hash.pieces(),
-        ValueRef::Stream(stream) => stream.pieces(),
+        ValueRef::String(StringRef::Bytes(bytes)) => bytes.len() / BYTES_PER_ALLOCATION,
+        ValueRef::List(list) => list.allocation_count() + list.byte_len() / BYTES_PER_ALLOCATION,
+        ValueRef::Set(set) => set.allocation_count(),
+        ValueRef::SortedSet(set) => set.allocation_count(),
+        ValueRef::Hash(hash) => hash.allocation_count(),
+        ValueRef::Stream(stream) => stream.allocation_count(),
     };
-    pieces > PIECES_MAX
+    allocations > INLINE_FREE_ALLOCATIONS_MAX
 }

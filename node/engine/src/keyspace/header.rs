@@ -1,6 +1,6 @@
 //! The header word of an entry. See [`super::layout`] for a diagram.
 
-use super::access;
+use super::usage;
 
 /// Everything in an entry is aligned to and counted in words.
 pub(super) const WORD: usize = 8;
@@ -38,17 +38,17 @@ const MARK: u64 = 1 << 7;
 const ACCESS: u32 = 8;
 const KEY_LEN: u32 = 32;
 const INLINE_LEN: u32 = 40;
-const ROOM: u32 = 52;
+const INLINE_CAPACITY: u32 = 52;
 const INLINE_MASK: u64 = (1 << 12) - 1;
 
 impl Header {
     /// Returns the header for an inline string with at least `capacity` bytes.
-    pub(super) fn inline(key_len: usize, room: usize, expires: bool) -> Header {
+    pub(super) fn inline(key_len: usize, capacity: usize, expires: bool) -> Header {
         let bare = Self::common(Kind::Inline, key_len, expires);
-        let used = bare.key_offset() + key_len + room;
-        let room = room + used.next_multiple_of(WORD) - used;
-        assert!(room as u64 <= INLINE_MASK, "inline capacity must fit in 12 bits");
-        Header(bare.0 | (room as u64) << ROOM)
+        let used = bare.key_offset() + key_len + capacity;
+        let capacity = capacity + used.next_multiple_of(WORD) - used;
+        assert!(capacity as u64 <= INLINE_MASK, "inline capacity must fit in 12 bits");
+        Header(bare.0 | (capacity as u64) << INLINE_CAPACITY)
     }
 
     /// The header of an entry with a value word.
@@ -104,7 +104,7 @@ impl Header {
 
     #[inline]
     pub(super) const fn access(self) -> u32 {
-        (self.0 >> ACCESS) as u32 & access::MASK
+        (self.0 >> ACCESS) as u32 & usage::MASK
     }
 
     #[inline]
@@ -118,14 +118,14 @@ impl Header {
     }
 
     #[inline]
-    pub(super) const fn room(self) -> usize {
-        (self.0 >> ROOM) as usize
+    pub(super) const fn inline_capacity(self) -> usize {
+        (self.0 >> INLINE_CAPACITY) as usize
     }
 
     /// Returns whether a string of `len` bytes fits inline without wasting most of the capacity.
     #[inline]
     pub(super) const fn fits(self, len: usize) -> bool {
-        len <= self.room() && len * 2 + 40 >= self.room()
+        len <= self.inline_capacity() && len * 2 + 40 >= self.inline_capacity()
     }
 
     /// Returns the snapshot mark; see [`super::saving`].
@@ -149,7 +149,7 @@ impl Header {
 
     #[inline]
     pub(super) const fn with_access(self, record: u32) -> Header {
-        Header(self.0 & !((access::MASK as u64) << ACCESS) | (record as u64) << ACCESS)
+        Header(self.0 & !((usage::MASK as u64) << ACCESS) | (record as u64) << ACCESS)
     }
 
     #[inline]
@@ -172,6 +172,6 @@ impl Header {
     /// The size of the allocation in bytes.
     #[inline]
     pub(super) const fn size(self, key_len: usize) -> usize {
-        (self.key_offset() + key_len + self.room()).next_multiple_of(WORD)
+        (self.key_offset() + key_len + self.inline_capacity()).next_multiple_of(WORD)
     }
 }

@@ -35,11 +35,11 @@ use core::marker::PhantomData;
 use core::ptr::{self, NonNull};
 use core::{fmt, slice};
 
-use super::access;
-use super::address::Address;
-use super::alarm::Alarm;
+use super::usage;
+use super::tagged_ptr::TaggedPtr;
+use super::expiry_hint::ExpiryHint;
 use super::header::{Header, INLINE_MAX, Kind, WORD};
-use super::rank::Rank;
+use super::rank::EvictionRank;
 use super::value::{Collection, Content, StringRef, StringValue, Value, ValueMut, ValueRef};
 use crate::types::{Hash, List, Set, SortedSet, Stream};
 
@@ -51,7 +51,7 @@ const GROW_INLINE_MAX: usize = INLINE_MAX / 2;
 
 /// One key with its expiry and value.
 pub struct Entry {
-    at: Address,
+    at: TaggedPtr,
     /// The entry owns collections.
     owned: PhantomData<Value>,
 }
@@ -99,12 +99,12 @@ impl Entry {
 
     /// Creates an entry with an inline string of the given capacity, or with a vector if `bytes` is
     /// too long.
-    fn with_bytes(key: &[u8], bytes: &[u8], room: usize, expires: bool) -> Self {
+    fn with_bytes(key: &[u8], bytes: &[u8], capacity: usize, expires: bool) -> Self {
         if bytes.len() > INLINE_MAX {
             let bytes = Box::into_raw(Box::new(bytes.to_vec()));
             return Self::with_word(key, Kind::Big, bytes, expires);
         }
-        let mut entry = Self::allocate(Header::inline(key.len(), room, expires), key);
+        let mut entry = Self::allocate(Header::inline(key.len(), capacity, expires), key);
         entry.write_inline(bytes);
         entry
     }
@@ -125,7 +125,7 @@ impl Entry {
         let layout = layout_of(header, key.len());
         // SAFETY: the size is at least that of the header.
         let Some(at) = NonNull::new(unsafe { alloc(layout) }) else { handle_alloc_error(layout) };
-        let entry = Entry { at: Address::new(at.cast()), owned: PhantomData };
+        let entry = Entry { at: TaggedPtr::new(at.cast()), owned: PhantomData };
         // SAFETY: the allocation is as large as the header says, for this key and these words.
         unsafe {
             entry.at.get().write(header.0);
@@ -195,20 +195,20 @@ impl Entry {
     #[inline]
     pub(super) fn set_expiry(&mut self, expire_at_ms: Option<u64>) {
         if expire_at_ms.is_some() && !self.header().has_expiry() {
-            self.move_under(self.header().with_expiry());
+            self.reallocate_with_header(self.header().with_expiry());
         }
         if self.header().has_expiry() {
             // SAFETY: the expiry flag guarantees that this word exists.
             unsafe { self.at.get().add(1).write(expire_at_ms.unwrap_or(NEVER)) }
         }
-        self.wind();
+        self.refresh_expiry_hint();
     }
 
     /// Recomputes the expiry hint and returns [`Entry::due_ms`].
     #[inline]
-    pub(super) fn wind(&mut self) -> Option<u64> {
+    pub(super) fn refresh_expiry_hint(&mut self) -> Option<u64> {
         let due_ms = self.due_ms();
-        self.set_alarm(Alarm::at(due_ms));
+        self.set_expiry_hint(ExpiryHint::at(due_ms));
         due_ms
     }
 
@@ -223,14 +223,14 @@ impl Entry {
 
     /// Returns the expiry hint without reading the entry's memory.
     #[inline]
-    pub(super) fn alarm(&self) -> Alarm {
-        self.at.alarm()
+    pub(super) fn expiry_hint(&self) -> ExpiryHint {
+        self.at.expiry_hint()
     }
 
     /// Returns whether the key or an element has a TTL, without reading the entry's memory.
     #[inline]
-    pub(super) fn has_alarm(&self) -> bool {
-        self.alarm() != Alarm::at(None)
+    pub(super) fn has_expiry_hint(&self) -> bool {
+        self.expiry_hint() != ExpiryHint::at(None)
     }
 
     /// Prefetches the entry's first cache line.
@@ -240,24 +240,24 @@ impl Entry {
     }
 
     #[inline]
-    pub(super) fn set_alarm(&mut self, alarm: Alarm) {
-        self.at.set_alarm(alarm);
+    pub(super) fn set_expiry_hint(&mut self, hint: ExpiryHint) {
+        self.at.set_expiry_hint(hint);
     }
 
     /// Moves the entry, and optionally its collection, to new allocations without changing its
     /// contents.
-    pub(super) fn reallocate(&mut self, deeply: bool) {
+    pub(super) fn reallocate(&mut self, with_collection: bool) {
         let (expire_at_ms, rank) = (self.expire_at_ms(), self.rank());
-        self.move_under(self.header());
+        self.reallocate_with_header(self.header());
         self.set_expiry(expire_at_ms);
         self.set_rank(rank);
         // SAFETY: the kind says what the value word owns.
         unsafe {
             match self.header().kind() {
-                Kind::List if deeply => self.reallocate_box::<List>(),
-                Kind::Set if deeply => self.reallocate_box::<Set>(),
-                Kind::SortedSet if deeply => self.reallocate_box::<SortedSet>(),
-                Kind::Hash if deeply => self.reallocate_box::<Hash>(),
+                Kind::List if with_collection => self.reallocate_box::<List>(),
+                Kind::Set if with_collection => self.reallocate_box::<Set>(),
+                Kind::SortedSet if with_collection => self.reallocate_box::<SortedSet>(),
+                Kind::Hash if with_collection => self.reallocate_box::<Hash>(),
                 _ => {}
             }
         }
@@ -272,7 +272,7 @@ impl Entry {
     }
 
     /// Moves the key and value to a new allocation. `header` may differ only in the expiry flag.
-    fn move_under(&mut self, header: Header) {
+    fn reallocate_with_header(&mut self, header: Header) {
         let old = self.header();
         let new = Self::allocate(header, self.key());
         let value = old.value_word_offset();
@@ -309,7 +309,7 @@ impl Entry {
 
     /// Initializes the LRU/LFU metadata of a new entry.
     #[inline]
-    pub fn mark_new(&self, clock: access::Clock) {
+    pub fn mark_new(&self, clock: usage::AccessClock) {
         let record = clock.fresh();
         self.set_access(record);
         self.set_rank(clock.rank(record));
@@ -317,7 +317,7 @@ impl Entry {
 
     /// Records an access in the LRU/LFU metadata.
     #[inline]
-    pub fn mark_used(&self, clock: access::Clock) {
+    pub fn mark_used(&self, clock: usage::AccessClock) {
         let record = clock.used(self.access());
         self.set_access(record);
         self.set_rank(clock.rank(record));
@@ -325,12 +325,12 @@ impl Entry {
 
     /// Returns the eviction rank; see [`super::rank`].
     #[inline]
-    pub(crate) fn rank(&self) -> Rank {
+    pub(crate) fn rank(&self) -> EvictionRank {
         self.at.rank()
     }
 
     #[inline]
-    pub(crate) fn set_rank(&self, rank: Rank) {
+    pub(crate) fn set_rank(&self, rank: EvictionRank) {
         self.at.set_rank(rank);
     }
 
@@ -338,8 +338,8 @@ impl Entry {
     #[inline]
     pub fn set_access(&self, record: u32) {
         let header = self.header();
-        if header.access() != record & access::MASK {
-            self.set_header(header.with_access(record & access::MASK));
+        if header.access() != record & usage::MASK {
+            self.set_header(header.with_access(record & usage::MASK));
         }
     }
 
@@ -413,7 +413,7 @@ impl Entry {
     #[inline]
     fn write_inline(&mut self, bytes: &[u8]) {
         let header = self.header();
-        assert!(header.kind() == Kind::Inline && bytes.len() <= header.room(), "the string must fit inline");
+        assert!(header.kind() == Kind::Inline && bytes.len() <= header.inline_capacity(), "the string must fit inline");
         // SAFETY: the inline area starts here and is large enough. `bytes` cannot overlap it,
         // because the entry is borrowed exclusively.
         unsafe {
@@ -512,7 +512,7 @@ impl Entry {
     /// Returns the string for modification, zero-padded to at least `len` bytes, and marks it as
     /// raw.
     pub(super) fn grow_string(&mut self, len: usize) -> &mut [u8] {
-        self.make_room(len);
+        self.reserve_string(len);
         self.set_raw(true);
         let header = self.header();
         if header.kind() == Kind::Big {
@@ -538,9 +538,9 @@ impl Entry {
     }
 
     /// Converts the string to a byte representation that can grow to `len`.
-    fn make_room(&mut self, len: usize) {
+    fn reserve_string(&mut self, len: usize) {
         let header = self.header();
-        if header.kind() == Kind::Big || header.kind() == Kind::Inline && header.room() >= len {
+        if header.kind() == Kind::Big || header.kind() == Kind::Inline && header.inline_capacity() >= len {
             return;
         }
         let ValueRef::String(string) = self.value() else {
@@ -592,7 +592,7 @@ impl Entry {
 impl Entry {
     /// Returns a copy for a snapshot. A large collection shares its storage with the original,
     /// which is fast, but such a copy supports only iteration.
-    pub(super) fn image(&self) -> Self {
+    pub(super) fn snapshot_copy(&self) -> Self {
         let header = self.header();
         // Copy the value first, so that a panic cannot drop an entry without one.
         // SAFETY: the kind says what the value word is.
@@ -602,9 +602,9 @@ impl Entry {
                 Kind::Integer => Some(*self.value_word()),
                 Kind::Big => Some(self.copied(Vec::<u8>::clone)),
                 Kind::List => Some(self.copied(List::clone)),
-                Kind::Set => Some(self.copied(Set::image)),
-                Kind::SortedSet => Some(self.copied(SortedSet::image)),
-                Kind::Hash => Some(self.copied(Hash::image)),
+                Kind::Set => Some(self.copied(Set::snapshot_copy)),
+                Kind::SortedSet => Some(self.copied(SortedSet::snapshot_copy)),
+                Kind::Hash => Some(self.copied(Hash::snapshot_copy)),
                 Kind::Stream => Some(self.copied(Stream::clone)),
             }
         };

@@ -65,7 +65,7 @@ fn change(entry: &mut Entry, model: &mut Model, rng: &mut Rng) {
             assert!(entry.is_raw());
         }
         _ => {
-            let record = rng.next_u64() as u32 & access::MASK;
+            let record = rng.next_u64() as u32 & usage::MASK;
             entry.set_access(record);
             assert_eq!(entry.access(), record);
         }
@@ -73,7 +73,7 @@ fn change(entry: &mut Entry, model: &mut Model, rng: &mut Rng) {
 }
 
 #[test]
-fn a_string_entry_holds_what_was_stored_last() {
+fn string_entry_matches_model() {
     let mut rng = Rng::new(1);
     for len in [0, 1, 16, 255, 256, 5000] {
         for _ in 0..20 {
@@ -98,7 +98,7 @@ fn a_string_entry_holds_what_was_stored_last() {
 }
 
 #[test]
-fn collections_are_owned_and_come_back_out() {
+fn entry_owns_and_returns_collections() {
     for expire_at_ms in [None, Some(5)] {
         let mut entry = Entry::new(b"list", Content::Owned(List::empty()), expire_at_ms);
         entry.collection_mut::<List>().expect("it is a list").push(End::Back, b"element");
@@ -119,7 +119,7 @@ fn collections_are_owned_and_come_back_out() {
 }
 
 #[test]
-fn a_small_entry_is_one_small_allocation() {
+fn small_entry_is_one_allocation() {
     let value = vec![b'v'; 32];
     let entry = Entry::new(&[b'k'; 16], Content::String(StringRef::Bytes(&value)), None);
     assert_eq!(entry.allocated(), 8 + 16 + 32);
@@ -128,7 +128,7 @@ fn a_small_entry_is_one_small_allocation() {
 }
 
 #[test]
-fn a_value_of_about_the_same_size_stays_in_place() {
+fn similar_sized_value_is_overwritten_in_place() {
     let mut entry = Entry::new(b"key", Content::String(StringRef::Bytes(&[1; 30])), None);
     let before = entry.byte(0);
     for len in [30, 20, 29, 1] {
@@ -141,7 +141,7 @@ fn a_value_of_about_the_same_size_stays_in_place() {
 }
 
 #[test]
-fn a_string_that_is_appended_to_is_copied_seldom() {
+fn appends_rarely_reallocate() {
     let mut entry = Entry::new(b"key", Content::String(StringRef::Bytes(b"")), None);
     let (mut moves, mut at) = (0, entry.grow_string(1).as_ptr());
     for len in 1..=100_000 {

@@ -12,21 +12,21 @@
 //!
 //! The keyspace has no clock. Callers pass in the time when they check for expiration.
 
-pub mod access;
-mod address;
-mod alarm;
-mod choice;
+pub mod usage;
+mod tagged_ptr;
+mod expiry_hint;
+mod random_key;
 mod database;
 mod defrag;
 mod detached;
-mod draw;
-mod due;
-mod earliest;
+mod sample;
+mod active_expire;
+mod min_tree;
 mod garbage;
 mod header;
 mod key;
 mod layout;
-mod leaving;
+mod dirty_keys;
 mod prefetch;
 mod rank;
 mod rebuild;
@@ -35,17 +35,17 @@ mod scan;
 mod slots;
 mod table;
 mod value;
-mod watch;
+mod write_hooks;
 
-pub use database::{Before, Database};
-pub use defrag::DefragPlace;
-pub(crate) use due::{DuePlace, Search};
+pub use database::{PriorState, Database};
+pub use defrag::DefragCursor;
+pub(crate) use active_expire::{ExpiryScanCursor, ExpiryScan};
 pub use garbage::Garbage;
 pub use key::{Key, KeyHasher};
 pub use layout::Entry;
 pub(crate) use prefetch::{prefetch, prefetch_whole};
-pub(crate) use rank::{Rank, keep_last};
-pub use rebuild::Rebuild;
+pub(crate) use rank::{EvictionRank, retain_candidates};
+pub use rebuild::ValueBuilder;
 pub use value::{
     Collection, Content, StringRef, StringValue, Value, ValueKind, ValueMut, ValueRef,
 };
@@ -89,7 +89,7 @@ pub struct Keyspace {
     /// Which slots are served.
     slots: SlotStates,
     /// Number of database flushes and swaps so far.
-    upheavals: u64,
+    flush_epoch: u64,
 }
 
 impl Keyspace {
@@ -97,7 +97,7 @@ impl Keyspace {
     pub fn new(databases: u16, hasher: KeyHasher) -> Self {
         let databases = (0..databases).map(|_| Database::default()).collect();
         let (garbage, cleared, slots) = (Vec::new(), Vec::new(), SlotStates::default());
-        Keyspace { hasher, databases, garbage, cleared, slots, upheavals: 0 }
+        Keyspace { hasher, databases, garbage, cleared, slots, flush_epoch: 0 }
     }
 
     /// Computes slot and hash of a key.
@@ -118,10 +118,10 @@ impl Keyspace {
     /// Creates database `number` if it does not exist. Databases beyond the `databases` setting are
     /// not visible to clients.
     #[inline]
-    pub(crate) fn make_room(&mut self, number: u16) {
+    pub(crate) fn ensure_database(&mut self, number: u16) {
         if number >= self.database_count() {
-            let away = self.slots.away();
-            self.databases.resize_with(number as usize + 1, || Database::without(away));
+            let unserved = self.slots.unserved();
+            self.databases.resize_with(number as usize + 1, || Database::with_unserved(unserved));
         }
     }
 
@@ -140,7 +140,7 @@ impl Keyspace {
     /// Swaps two databases. No slot import may be in progress.
     pub fn swap(&mut self, one: u16, other: u16) {
         self.databases.swap(one as usize, other as usize);
-        self.upheavals += 1;
+        self.flush_epoch += 1;
     }
 
     /// Inserts or overwrites a key. An entry that has expired at `now_ms` is treated as missing.
@@ -152,8 +152,8 @@ impl Keyspace {
         content: Content<'_>,
         expiry: Expiry,
         now_ms: u64,
-        clock: access::Clock,
-    ) -> Before {
+        clock: usage::AccessClock,
+    ) -> PriorState {
         let (database, hasher) = (&mut self.databases[db as usize], &self.hasher);
         let (before, replaced) = database.upsert(key, content, expiry, now_ms, clock, hasher);
         if let Some(replaced) = replaced {
@@ -207,11 +207,11 @@ impl Keyspace {
 
     /// Removes all keys of a database, except those staged by a slot import.
     pub fn clear(&mut self, db: u16) {
-        self.upheavals += 1;
+        self.flush_epoch += 1;
         if self.is_any_staged() {
-            return self.detach_seen(db);
+            return self.detach_visible(db);
         }
-        let new = Database::without(self.slots.away());
+        let new = Database::with_unserved(self.slots.unserved());
         let database = core::mem::replace(self.database_mut(db), new);
         if database.saved_as().is_some() {
             self.cleared.push(database);
@@ -249,7 +249,7 @@ impl Keyspace {
     }
 
     /// Moves flushed databases that have been saved to the garbage queue.
-    pub(crate) fn forget_cleared(&mut self) {
+    pub(crate) fn release_cleared(&mut self) {
         let saved = self.cleared.extract_if(.., |database| database.saved_as().is_none());
         self.garbage.extend(saved.map(|database| Garbage::of_databases(alloc::vec![database])));
     }

@@ -21,39 +21,39 @@ use super::layout::Entry;
 
 /// Eviction priority, from 0 (keep) to [`EvictionRank::LAST`] (evict first).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Rank(pub(super) u8);
+pub(crate) struct EvictionRank(pub(super) u8);
 
-impl Rank {
+impl EvictionRank {
     /// The rank of eviction candidates.
-    pub(crate) const LAST: Rank = Rank(7);
-    const COUNT: usize = Rank::LAST.0 as usize + 1;
+    pub(crate) const LAST: EvictionRank = EvictionRank(7);
+    const COUNT: usize = EvictionRank::LAST.0 as usize + 1;
 
     /// Maps an LFU counter (see [`super::usage`]; 5 for a new entry) to a rank.
-    pub(crate) fn of_frequency(counter: u8) -> Rank {
+    pub(crate) fn of_frequency(counter: u8) -> EvictionRank {
         let higher = [5, 6, 7, 9, 14, 29, 79].into_iter().filter(|&most| counter > most).count();
-        Rank(Rank::LAST.0 - higher as u8)
+        EvictionRank(EvictionRank::LAST.0 - higher as u8)
     }
 
     /// Returns the rank for `position` among `count` entries sorted by eviction priority.
-    pub(crate) fn of_place(place: usize, count: usize) -> Rank {
-        Rank(Rank::LAST.0 - (place * Rank::COUNT / count) as u8)
+    pub(crate) fn of_position(position: usize, count: usize) -> EvictionRank {
+        EvictionRank(EvictionRank::LAST.0 - (position * EvictionRank::COUNT / count) as u8)
     }
 }
 
 /// Ages the sample until at least `wanted` entries have the last rank, and retains only those.
-pub(crate) fn keep_last(drawn: &mut Vec<(u16, &Entry)>, wanted: usize) {
-    let mut counts = [0; Rank::COUNT];
-    for (_, entry) in &*drawn {
+pub(crate) fn retain_candidates(sample: &mut Vec<(u16, &Entry)>, wanted: usize) {
+    let mut counts = [0; EvictionRank::COUNT];
+    for (_, entry) in &*sample {
         counts[usize::from(entry.rank().0)] += 1;
     }
-    let (mut steps, mut found) = (0, counts[usize::from(Rank::LAST.0)]);
-    while found < wanted.min(drawn.len()) {
+    let (mut steps, mut found) = (0, counts[usize::from(EvictionRank::LAST.0)]);
+    while found < wanted.min(sample.len()) {
         steps += 1;
-        found += counts[usize::from(Rank::LAST.0 - steps)];
+        found += counts[usize::from(EvictionRank::LAST.0 - steps)];
     }
-    drawn.retain(|(_, entry)| {
-        let rank = Rank((entry.rank().0 + steps).min(Rank::LAST.0));
+    sample.retain(|(_, entry)| {
+        let rank = EvictionRank((entry.rank().0 + steps).min(EvictionRank::LAST.0));
         entry.set_rank(rank);
-        rank == Rank::LAST
+        rank == EvictionRank::LAST
     });
 }

@@ -16,17 +16,17 @@ use crate::types::{
 
 /// Creates and fills collections without converting their encoding.
 #[derive(Debug)]
-pub struct Rebuild {
+pub struct ValueBuilder {
     set_limits: SetLimits,
     hash_limits: HashLimits,
     compact: SortedSetTuning,
     big: SortedSetTuning,
 }
 
-impl Rebuild {
+impl ValueBuilder {
     /// Creates a builder whose collections hash their members with `hasher`.
     pub fn new(hasher: &KeyHasher) -> Self {
-        let boundless = Settings {
+        let unlimited = Settings {
             hash_compact_entries: u32::MAX,
             hash_compact_value: u32::MAX,
             set_intset_entries: u32::MAX,
@@ -37,10 +37,10 @@ impl Rebuild {
             ..Settings::default()
         };
         let none = Settings { sorted_set_compact_entries: 0, ..Settings::default() };
-        Rebuild {
-            set_limits: SetLimits::new(&boundless, hasher),
-            hash_limits: HashLimits::new(&boundless, hasher),
-            compact: SortedSetTuning::new(&boundless, hasher),
+        ValueBuilder {
+            set_limits: SetLimits::new(&unlimited, hasher),
+            hash_limits: HashLimits::new(&unlimited, hasher),
+            compact: SortedSetTuning::new(&unlimited, hasher),
             big: SortedSetTuning::new(&none, hasher),
         }
     }
@@ -67,7 +67,7 @@ impl Rebuild {
     /// An empty set.
     pub fn set(&self, encoding: Encoding) -> Set {
         let mut set = Set::default();
-        set.take_form(encoding, &self.set_limits);
+        set.convert_to(encoding, &self.set_limits);
         set
     }
 
@@ -77,7 +77,7 @@ impl Rebuild {
     }
 
     /// Sets or clears the expiration time of a set member.
-    pub fn let_expire(&self, set: &mut Set, member: &[u8], at_ms: Option<u64>) {
+    pub fn set_member_expiry(&self, set: &mut Set, member: &[u8], at_ms: Option<u64>) {
         set.set_deadline(member, at_ms, self.compact.hasher.seed());
     }
 
@@ -111,13 +111,13 @@ impl Rebuild {
     }
 
     /// Adds a member to a sorted set; false if it is there already.
-    pub fn rank(&self, set: &mut SortedSet, compact: bool, member: &[u8], score: f64) -> bool {
+    pub fn insert_scored(&self, set: &mut SortedSet, compact: bool, member: &[u8], score: f64) -> bool {
         set.insert(member, score, if compact { &self.compact } else { &self.big }).is_none()
     }
 
     /// Appends a member to a sorted set. Returns false for a duplicate, which a compact sorted set
     /// does not detect.
-    pub(crate) fn rank_last(&self, set: &mut SortedSet, member: &[u8], score: f64) -> bool {
+    pub(crate) fn append_scored(&self, set: &mut SortedSet, member: &[u8], score: f64) -> bool {
         set.append(member, score, &self.compact)
     }
 

@@ -23,31 +23,31 @@ use crate::inspect::memory_bytes;
 use crate::rdb::is_big;
 
 /// How many entries ahead of the walk to prefetch.
-const AHEAD: usize = 8;
+const PREFETCH_DISTANCE: usize = 8;
 /// Pre-images are taken in batches of this many bytes …
-const ASIDE_BYTES: usize = 256 << 10;
+const PRE_IMAGE_BATCH_BYTES: usize = 256 << 10;
 /// … or of the total divided by this, so that saving keeps up with any write load.
-const ASIDE_SHARE: usize = 32;
+const PRE_IMAGE_BATCH_DIVISOR: usize = 32;
 
 /// Progress of a snapshot through one database.
 #[derive(Debug)]
-pub(super) struct Saving {
+pub(super) struct SaveProgress {
     /// The database's number when the snapshot started.
     number: u16,
     /// The next slot to save, and the position within it.
     slot: usize,
     from: u64,
-    pub(super) aside: Aside,
+    pub(super) pre_images: PreImages,
 }
 
 /// Old versions of entries that were modified or deleted before the snapshot saved them.
 #[derive(Debug, Default)]
-pub(super) struct Aside {
+pub(super) struct PreImages {
     entries: Vec<Entry>,
     bytes: usize,
 }
 
-impl Aside {
+impl PreImages {
     pub(super) fn push(&mut self, entry: Entry) {
         self.bytes += entry.unshared_bytes();
         self.entries.push(entry);
@@ -69,11 +69,11 @@ impl Entry {
     }
 }
 
-impl Saving {
+impl SaveProgress {
     /// Keeps a pre-image of an entry that is about to change, unless it is already saved.
     pub(super) fn keep(&mut self, entry: &Entry, mark: bool) {
         if entry.mark() != mark {
-            self.aside.push(entry.image());
+            self.pre_images.push(entry.snapshot_copy());
             entry.set_mark(mark);
         }
     }
@@ -91,15 +91,15 @@ impl Saving {
         }
         let replaced = entry.rebuild(content);
         entry.set_mark(mark);
-        self.keep_departed(replaced, mark)
+        self.keep_deleted(replaced, mark)
     }
 
     /// Keeps a deleted entry if it is unsaved, otherwise returns it to be freed.
-    pub(super) fn keep_departed(&mut self, entry: Entry, mark: bool) -> Option<Entry> {
+    pub(super) fn keep_deleted(&mut self, entry: Entry, mark: bool) -> Option<Entry> {
         if entry.mark() == mark {
             return Some(entry);
         }
-        self.aside.push(entry);
+        self.pre_images.push(entry);
         None
     }
 }
@@ -110,8 +110,8 @@ impl Database {
     pub(crate) fn begin_saving(&mut self, number: u16) {
         assert!(self.saving().is_none(), "one snapshot is taken at a time");
         self.mark = !self.mark;
-        self.detached.is_saved();
-        self.watched().saving = Some(Saving { number, slot: 0, from: 0, aside: Aside::default() });
+        self.detached.release_unsaved();
+        self.hooks_or_default().saving = Some(SaveProgress { number, slot: 0, from: 0, pre_images: PreImages::default() });
     }
 
     /// Returns the database number recorded by the snapshot in progress, if any.
@@ -127,11 +127,11 @@ impl Database {
         save: &mut dyn FnMut(&Entry) -> ControlFlow<()>,
     ) -> Option<usize> {
         let mark = self.mark;
-        let saving = self.watch.as_mut()?.saving.as_mut()?;
+        let saving = self.hooks.as_mut()?.saving.as_mut()?;
         while let Some(table) = self.slots.get(saving.slot) {
             if table.len() > 0 {
                 let (part, next) = table.part_from(saving.from);
-                let mut ahead = part.iter().skip(AHEAD);
+                let mut ahead = part.iter().skip(PREFETCH_DISTANCE);
                 let ended = part.iter().try_for_each(|entry| {
                     if let Some(later) = ahead.next() {
                         prefetch(later.byte(0));
@@ -153,19 +153,19 @@ impl Database {
         self.save_detached()
     }
 
-    pub(crate) fn has_aside(&self) -> bool {
-        self.saving().is_some_and(|saving| !saving.aside.entries.is_empty())
+    pub(crate) fn has_pre_images(&self) -> bool {
+        self.saving().is_some_and(|saving| !saving.pre_images.entries.is_empty())
     }
 
-    pub(crate) fn aside_bytes(&self) -> usize {
-        self.saving().map_or(0, |saving| saving.aside.bytes)
+    pub(crate) fn pre_image_bytes(&self) -> usize {
+        self.saving().map_or(0, |saving| saving.pre_images.bytes)
     }
 
     /// Passes a batch of pre-images to `take`.
-    pub(crate) fn take_aside(&mut self, mut take: impl FnMut(Entry)) {
-        let Some(Saving { aside, .. }) = self.saving_mut() else { return };
+    pub(crate) fn take_pre_images(&mut self, mut take: impl FnMut(Entry)) {
+        let Some(SaveProgress { pre_images: aside, .. }) = self.saving_mut() else { return };
         let before = aside.bytes;
-        while before - aside.bytes < ASIDE_BYTES.max(before / ASIDE_SHARE)
+        while before - aside.bytes < PRE_IMAGE_BATCH_BYTES.max(before / PRE_IMAGE_BATCH_DIVISOR)
             && let Some(last) = aside.entries.len().checked_sub(1)
         {
             take(aside.remove(last));
@@ -173,10 +173,10 @@ impl Database {
     }
 
     /// Takes the pre-image of one key, also searching detached tables.
-    pub(crate) fn take_aside_of(&mut self, key: &[u8], hasher: &KeyHasher) -> Option<Entry> {
-        let aside = &mut self.saving_mut()?.aside;
-        match aside.entries.iter().position(|entry| entry.key() == key) {
-            Some(at) => Some(aside.remove(at)),
+    pub(crate) fn take_pre_image(&mut self, key: &[u8], hasher: &KeyHasher) -> Option<Entry> {
+        let pre_images = &mut self.saving_mut()?.pre_images;
+        match pre_images.entries.iter().position(|entry| entry.key() == key) {
+            Some(at) => Some(pre_images.remove(at)),
             None => self.take_detached(&Key::new(key, hasher)),
         }
     }
@@ -186,7 +186,7 @@ impl Database {
         self.get(&Key::new(key, hasher)).filter(|entry| entry.mark() != self.mark)
     }
 
-    pub(crate) fn saved(&self, key: &[u8], hasher: &KeyHasher) {
+    pub(crate) fn mark_saved(&self, key: &[u8], hasher: &KeyHasher) {
         if let Some(entry) = self.unsaved(key, hasher) {
             entry.set_mark(self.mark);
         }
@@ -194,9 +194,9 @@ impl Database {
 
     /// Ends the snapshot after all entries were saved.
     pub(crate) fn end_saving(&mut self) {
-        if let Some(watch) = &mut self.watch {
-            watch.saving = None;
+        if let Some(hooks) = &mut self.hooks {
+            hooks.saving = None;
         }
-        self.relax();
+        self.drop_unused_hooks();
     }
 }

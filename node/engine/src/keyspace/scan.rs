@@ -17,7 +17,7 @@ use super::table::POSITION_BITS;
 use crate::slot::{SLOT_COUNT, Slot};
 
 /// Number of low position bits that a cursor omits.
-const LEFT_OUT: u32 = POSITION_BITS - 24;
+const OMITTED_BITS: u32 = POSITION_BITS - 24;
 
 impl Database {
     /// Calls `each` with at least `count` entries starting at `cursor`, and returns the next
@@ -53,12 +53,12 @@ impl Database {
     ) -> Option<u64> {
         let (mut last, mut next) = (None, None);
         // Mask off bits that no valid cursor has.
-        let from = (from << LEFT_OUT) & ((1 << POSITION_BITS) - 1);
-        if Slot::new(slot as u16).is_some_and(|slot| self.hides(slot)) {
+        let from = (from << OMITTED_BITS) & ((1 << POSITION_BITS) - 1);
+        if Slot::new(slot as u16).is_some_and(|slot| self.is_staged(slot)) {
             return None;
         }
         let _ = self.slots.get(slot)?.walk(from, hasher, &mut |position, entry| {
-            let here = position >> LEFT_OUT;
+            let here = position >> OMITTED_BITS;
             if *left == 0 && last != Some(here) {
                 next = Some(here);
                 return ControlFlow::Break(());

@@ -6,19 +6,19 @@ use super::Keyspace;
 use super::database::Database;
 use crate::error::Result;
 use crate::slot::{SLOT_COUNT, Slot};
-use crate::slots::{Attempt, Away, SlotChange, SlotSet, SlotStates};
+use crate::slots::{MigrationAttempt, UnservedSlots, SlotChange, SlotSet, SlotStates};
 
 impl Database {
-    pub(super) fn without(away: Option<&Arc<Away>>) -> Database {
+    pub(super) fn with_unserved(unserved: Option<&Arc<UnservedSlots>>) -> Database {
         let mut database = Database::default();
-        database.away = away.cloned();
+        database.unserved = unserved.cloned();
         database
     }
 
     /// Returns whether a slot is not served, so that background tasks must skip it.
-    pub(super) fn leaves_alone(&self, slot: usize) -> bool {
-        let Some(away) = &self.away else { return false };
-        Slot::new(slot as u16).is_some_and(|slot| away.all.contains(slot))
+    pub(super) fn is_unserved(&self, slot: usize) -> bool {
+        let Some(unserved) = &self.unserved else { return false };
+        Slot::new(slot as u16).is_some_and(|slot| unserved.all.contains(slot))
     }
 }
 
@@ -33,7 +33,7 @@ impl Keyspace {
     pub(crate) fn set_slots(&mut self, slots: SlotStates) {
         self.slots = slots;
         for database in &mut self.databases {
-            database.away = self.slots.away().cloned();
+            database.unserved = self.slots.unserved().cloned();
         }
     }
 
@@ -44,11 +44,11 @@ impl Keyspace {
     pub(crate) fn change_slots(
         &mut self,
         change: SlotChange,
-        attempt: Attempt,
+        attempt: MigrationAttempt,
         slots: &SlotSet,
     ) -> Result<bool> {
         let mut states = core::mem::take(&mut self.slots);
-        let holds_keys = |slot| self.databases.iter().any(|it| it.all_of_len(slot) > 0);
+        let holds_keys = |slot| self.databases.iter().any(|it| it.slot_len_with_staged(slot) > 0);
         let changed = states.change(change, attempt, slots, holds_keys);
         self.set_slots(states);
         let changed = changed?;
@@ -59,31 +59,31 @@ impl Keyspace {
     }
 
     /// Resets all slots to served and drops the keys of incomplete imports.
-    pub(crate) fn forget_moves(&mut self) {
-        if let Some(away) = self.slots.away().cloned() {
-            self.empty_slots(&away.staged);
+    pub(crate) fn reset_migrations(&mut self) {
+        if let Some(unserved) = self.slots.unserved().cloned() {
+            self.empty_slots(&unserved.staged);
         }
         self.set_slots(SlotStates::default());
     }
 
     pub(crate) fn is_any_sealed(&self) -> bool {
-        self.slots.away().is_some_and(|away| !away.sealed.is_empty())
+        self.slots.unserved().is_some_and(|unserved| !unserved.sealed.is_empty())
     }
 
     pub(super) fn is_any_staged(&self) -> bool {
-        self.slots.away().is_some_and(|away| !away.staged.is_empty())
+        self.slots.unserved().is_some_and(|unserved| !unserved.staged.is_empty())
     }
 
     /// Returns whether any slot is sealed or staged.
-    pub(crate) fn is_any_moving(&self) -> bool {
+    pub(crate) fn is_any_migrating(&self) -> bool {
         self.is_any_sealed() || self.is_any_staged()
     }
 
     /// Detaches all slots of a database except staged ones.
-    pub(super) fn detach_seen(&mut self, db: u16) {
+    pub(super) fn detach_visible(&mut self, db: u16) {
         let database = &mut self.databases[db as usize];
         for slot in (0..SLOT_COUNT as u16).filter_map(Slot::new) {
-            if !database.hides(slot) {
+            if !database.is_staged(slot) {
                 database.detach(slot);
             }
         }

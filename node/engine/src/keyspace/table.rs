@@ -22,7 +22,7 @@ use core::ops::ControlFlow;
 
 use hashbrown::HashTable;
 
-use super::earliest::Earliest;
+use super::min_tree::MinTree;
 use super::key::KeyHasher;
 use super::layout::Entry;
 
@@ -59,7 +59,7 @@ pub(super) struct Parts {
     list: Vec<Part>,
     len: usize,
     /// Per-part lower bound on the next expiration; see [`super::active_expire`].
-    pub(super) due: Earliest,
+    pub(super) expiry_bounds: MinTree,
 }
 
 #[derive(Debug)]
@@ -71,7 +71,7 @@ struct Part {
 
 /// The location of an entry, valid until the next insertion or removal.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Place {
+pub(super) struct EntryLocation {
     part: usize,
     bucket: usize,
 }
@@ -114,7 +114,7 @@ impl SlotTable {
 
     /// Finds the location of a key, valid until the table changes.
     #[inline]
-    pub(super) fn place(&self, hash: u64, key: &[u8]) -> Option<Place> {
+    pub(super) fn locate(&self, hash: u64, key: &[u8]) -> Option<EntryLocation> {
         let (part, table) = match self {
             SlotTable::One(table) => (0, table),
             SlotTable::Many(parts) => {
@@ -123,17 +123,17 @@ impl SlotTable {
             }
         };
         let bucket = table.find_bucket_index(hash, |entry| entry.key() == key)?;
-        Some(Place { part, bucket })
+        Some(EntryLocation { part, bucket })
     }
 
     /// Returns the entry at a location from [`SlotTable::locate`].
     #[inline]
-    pub(super) fn at_mut(&mut self, place: Place) -> &mut Entry {
+    pub(super) fn at_mut(&mut self, location: EntryLocation) -> &mut Entry {
         let table = match self {
             SlotTable::One(table) => table,
-            SlotTable::Many(parts) => &mut parts.list[place.part].table,
+            SlotTable::Many(parts) => &mut parts.list[location.part].table,
         };
-        table.get_bucket_mut(place.bucket).expect("the table has not changed since")
+        table.get_bucket_mut(location.bucket).expect("the table has not changed since")
     }
 
     #[inline]
@@ -237,7 +237,7 @@ impl SlotTable {
         match self {
             SlotTable::One(table) => walk_part(table, from, hasher, &mut row, each),
             SlotTable::Many(parts) => {
-                let mut place = parts.place_of(from);
+                let mut place = parts.directory_index(from);
                 while place < parts.directory.len() {
                     let part = &parts.list[parts.directory[place] as usize];
                     walk_part(&part.table, from, hasher, &mut row, each)?;
@@ -280,7 +280,7 @@ impl Parts {
         let len = table.len();
         let list = vec![Part { bits: 0, table }];
         // A bound of 0 makes the next expiration scan compute the real one.
-        Parts { bits: 0, directory: vec![0], list, len, due: Earliest::new(1, 0) }
+        Parts { bits: 0, directory: vec![0], list, len, expiry_bounds: MinTree::new(1, 0) }
     }
 
     pub(super) fn table_mut(&mut self, part: usize) -> &mut HashTable<Entry> {
@@ -288,17 +288,17 @@ impl Parts {
     }
 
     /// Lowers the expiry bound of the part that holds `hash`.
-    pub(super) fn note_due(&mut self, hash: u64, at_ms: u64) {
-        self.due.lower(self.part_of(position(hash)), at_ms);
+    pub(super) fn lower_expiry_bound(&mut self, hash: u64, at_ms: u64) {
+        self.expiry_bounds.lower(self.part_of(position(hash)), at_ms);
     }
 
-    fn place_of(&self, position: u64) -> usize {
+    fn directory_index(&self, position: u64) -> usize {
         (position >> (POSITION_BITS - self.bits)) as usize
     }
 
     #[inline]
     fn part_of(&self, position: u64) -> usize {
-        self.directory[self.place_of(position)] as usize
+        self.directory[self.directory_index(position)] as usize
     }
 
     /// Returns the part for a new entry at `position`, splitting it while it is full.
@@ -333,7 +333,7 @@ impl Parts {
         let [lower, upper] = halves;
         self.list[index] = Part { bits, table: lower };
         self.list.push(Part { bits, table: upper });
-        self.due.push(self.due.at(index));
+        self.expiry_bounds.push(self.expiry_bounds.at(index));
         let shift = self.bits - bits;
         for (place, part) in self.directory.iter_mut().enumerate() {
             if *part as usize == index && (place >> shift) & 1 == 1 {
@@ -353,7 +353,7 @@ impl Parts {
     fn allocated(&self) -> usize {
         let tables: usize = self.list.iter().map(|part| part.table.allocation_size()).sum();
         tables
-            + self.due.allocated()
+            + self.expiry_bounds.allocated()
             + self.list.capacity() * size_of::<Part>()
             + self.directory.capacity() * size_of::<u32>()
     }
@@ -393,7 +393,7 @@ mod tests {
     }
 
     #[test]
-    fn a_table_that_splits_and_merges_keeps_every_key_and_the_order() {
+    fn split_and_merge_preserve_keys_and_order() {
         let mut table = SlotTable::default();
         let count = 10 * PART_LEN_MAX;
         for n in 0..count {

@@ -18,31 +18,31 @@
 //! before it.
 
 mod elements;
-mod feed;
-mod forms;
-mod places;
+mod replication_stream;
+mod strategy;
+mod key_moves;
 mod streams;
-mod told;
+mod buffer;
 mod values;
 
 use alloc::vec::Vec;
 
 use quoris_resp::Writer;
 
-pub use self::feed::{Feed, Standing};
-use self::forms::Form;
-pub use self::told::Told;
+pub use self::replication_stream::{ReplicationStream, ResyncStatus};
+use self::strategy::Strategy;
+pub use self::buffer::ReplicationBuffer;
 use crate::command::{Args, Command, Run};
 use crate::context::WriteCx;
 use crate::error::Result;
 use crate::keyspace::Key;
-use crate::spec::{Begin, Find};
+use crate::spec::{BeginSearch, FindKeys};
 use crate::types::Hash;
 use crate::types::stream::StreamId;
 
 /// Details recorded during the current command that are needed to propagate it.
 #[derive(Debug, Default)]
-pub(crate) struct Notes {
+pub(crate) struct PropagationNotes {
     /// The modified keys, if the strategy needs them.
     touched: Vec<(u16, Vec<u8>)>,
     wants_touched: bool,
@@ -51,9 +51,9 @@ pub(crate) struct Notes {
     /// Trimmed stream entries that consumer groups may reference.
     trimmed: Vec<StreamId>,
     /// Number of the command's changes that were already propagated.
-    told: u64,
+    propagated: u64,
     /// Hash fields (database, key, field) whose TTLs are propagated after the transaction.
-    deadlines: Vec<(u16, Vec<u8>, Vec<u8>)>,
+    field_ttls: Vec<(u16, Vec<u8>, Vec<u8>)>,
 }
 
 /// Executes a write command and propagates its effect.
@@ -68,67 +68,67 @@ pub(crate) fn run(
     reply: &mut Writer<'_>,
 ) -> Result {
     let Run::Write(handler) = command.run else { unreachable!("only write commands are propagated") };
-    let form = Form::of(command, &args);
-    if matches!(form, Form::Calls) {
-        cx.effects.told.open();
+    let strategy = Strategy::of(command, &args);
+    if matches!(strategy, Strategy::ScriptEffects) {
+        cx.effects.replication.begin_transaction();
         let outcome = handler(cx, args, reply);
-        close(cx);
+        end_transaction(cx);
         return outcome;
     }
-    if form.needs_keys() {
+    if strategy.needs_expired_deleted() {
         delete_expired(cx, command, &args);
     }
     let (before, mark) = (cx.effects.changes, reply.mark());
     let notes = &mut cx.effects.notes;
     notes.touched.clear();
-    notes.wants_touched = matches!(form, Form::Values | Form::Rewritten(_));
+    notes.wants_touched = matches!(strategy, Strategy::Values | Strategy::Rewritten(_));
     notes.pending.clear();
     notes.trimmed.clear();
-    notes.told = 0;
+    notes.propagated = 0;
     let outcome = handler(cx, args, reply);
-    if matches!(form, Form::Functions) && outcome.is_ok() {
+    if matches!(strategy, Strategy::Functions) && outcome.is_ok() {
         values::functions(cx);
     }
-    if cx.effects.changes == before + cx.effects.notes.told {
+    if cx.effects.changes == before + cx.effects.notes.propagated {
         return outcome;
     }
-    match form {
-        Form::Nothing | Form::Functions | Form::Calls => {}
-        _ if outcome.is_err() => values::touched(cx, command, &args),
-        Form::AsAsked | Form::Blindly => cx.effects.told.repeat(cx.db, &args),
-        Form::Late => cx.effects.told.say_late(cx.db, args.from(0)),
-        Form::Values => values::touched(cx, command, &args),
-        Form::Rewritten(rewrite) => rewrite(cx, &args, reply.written(mark)),
+    match strategy {
+        Strategy::Skip | Strategy::Functions | Strategy::ScriptEffects => {}
+        _ if outcome.is_err() => values::propagate_modified(cx, command, &args),
+        Strategy::Verbatim | Strategy::BlindWrite => cx.effects.replication.propagate_verbatim(cx.db, &args),
+        Strategy::Deferred => cx.effects.replication.propagate_deferred(cx.db, args.from(0)),
+        Strategy::Values => values::propagate_modified(cx, command, &args),
+        Strategy::Rewritten(rewrite) => rewrite(cx, &args, reply.written(mark)),
     }
-    if !cx.effects.told.is_open() {
-        settle(cx);
+    if !cx.effects.replication.is_in_transaction() {
+        flush_deferred(cx);
     }
     outcome
 }
 
-pub(crate) fn close(cx: &mut WriteCx<'_>) {
-    if cx.effects.told.close() {
-        settle(cx);
+pub(crate) fn end_transaction(cx: &mut WriteCx<'_>) {
+    if cx.effects.replication.end_transaction() {
+        flush_deferred(cx);
     }
 }
 
 /// Emits the commands that were deferred until the end of the transaction.
 #[inline]
-fn settle(cx: &mut WriteCx<'_>) {
-    if !cx.effects.notes.deadlines.is_empty() {
-        tell_deadlines(cx);
+fn flush_deferred(cx: &mut WriteCx<'_>) {
+    if !cx.effects.notes.field_ttls.is_empty() {
+        propagate_field_ttls(cx);
     }
-    cx.effects.told.settle();
+    cx.effects.replication.flush_deferred();
 }
 
-fn tell_deadlines(cx: &mut WriteCx<'_>) {
-    for (db, key, field) in core::mem::take(&mut cx.effects.notes.deadlines) {
+fn propagate_field_ttls(cx: &mut WriteCx<'_>) {
+    for (db, key, field) in core::mem::take(&mut cx.effects.notes.field_ttls) {
         let cx = &mut cx.in_database(db);
         let hash = cx.get::<Hash>(&cx.keyspace.key(&key)).ok().flatten();
         let deadline_ms = hash.and_then(|hash| hash.at(cx.now_ms).deadline_ms(&field));
         match deadline_ms {
-            Some(Some(at_ms)) => cx.effects.told.deadlines(db, &key, &[(field, at_ms)]),
-            Some(None) => cx.effects.told.no_deadline(db, &key, &field),
+            Some(Some(at_ms)) => cx.effects.replication.expire_fields(db, &key, &[(field, at_ms)]),
+            Some(None) => cx.effects.replication.persist_field(db, &key, &field),
             None => {}
         }
     }
@@ -137,12 +137,12 @@ fn tell_deadlines(cx: &mut WriteCx<'_>) {
 /// Propagates a `DEL` for each expired key that the command names.
 fn delete_expired(cx: &mut WriteCx<'_>, command: &'static Command, args: &Args<'_>) {
     if let [Some(keys), None, None] = &command.spec.key_specs
-        && let (Begin::Index(word), Find::Range { last: 0, .. }) = (keys.begin, keys.find)
+        && let (BeginSearch::Index(word), FindKeys::Range { last: 0, .. }) = (keys.begin, keys.find)
     {
         let key = cx.key(args, word);
         return delete_if_expired(cx, &key);
     }
-    for word in key_words(command, args) {
+    for word in key_indexes(command, args) {
         let key = cx.key(args, word);
         delete_if_expired(cx, &key);
     }
@@ -153,12 +153,12 @@ fn delete_if_expired(cx: &mut WriteCx<'_>, key: &Key<'_>) {
     if database.may_have_expired(key.slot, cx.now_ms)
         && database.get(key).is_some_and(|entry| !cx.is_live(entry))
     {
-        cx.tell(&[b"DEL", key.bytes]);
+        cx.propagate(&[b"DEL", key.bytes]);
     }
 }
 
 /// Returns the argument indexes of a request's keys.
-fn key_words(command: &'static Command, args: &Args<'_>) -> Vec<usize> {
+fn key_indexes(command: &'static Command, args: &Args<'_>) -> Vec<usize> {
     let mut words = Vec::new();
     for spec in command.spec.key_specs.iter().flatten() {
         // Malformed arguments are left for the handler to reject.
@@ -169,8 +169,8 @@ fn key_words(command: &'static Command, args: &Args<'_>) -> Vec<usize> {
 
 impl WriteCx<'_> {
     /// Appends a command for the selected database to the replication stream.
-    fn tell(&mut self, words: &[&[u8]]) {
-        self.effects.told.say(self.db, words);
+    fn propagate(&mut self, words: &[&[u8]]) {
+        self.effects.replication.propagate(self.db, words);
     }
 
     /// Records a modified key if the propagation strategy needs it.
@@ -184,25 +184,25 @@ impl WriteCx<'_> {
     /// Records stream entries that were added to, moved within or removed from a group's pending
     /// entries list.
     pub(crate) fn note_pending(&mut self, key: &Key<'_>, group: &[u8], ids: Vec<StreamId>) {
-        if self.effects.told.is_on() {
+        if self.effects.replication.is_enabled() {
             self.effects.notes.pending.push((key.bytes.to_vec(), group.to_vec(), ids));
         }
     }
 
     /// Records trimmed stream entries that may be pending in consumer groups.
     pub(crate) fn note_trimmed(&mut self, ids: &[StreamId]) {
-        if self.effects.told.is_on() {
+        if self.effects.replication.is_enabled() {
             self.effects.notes.trimmed.extend_from_slice(ids);
         }
     }
 
     /// Propagates the removal of expired fields or members.
-    pub(crate) fn tell_expired_parts(&mut self, key: &Key<'_>, command: &[u8], parts: &[Vec<u8>]) {
+    pub(crate) fn propagate_expired_elements(&mut self, key: &Key<'_>, command: &[u8], elements: &[Vec<u8>]) {
         let words: Vec<&[u8]> =
-            [command, key.bytes].into_iter().chain(parts.iter().map(Vec::as_slice)).collect();
-        self.tell(&words);
+            [command, key.bytes].into_iter().chain(elements.iter().map(Vec::as_slice)).collect();
+        self.propagate(&words);
         // The expiration is the only change to this key so far, and it is now propagated.
-        self.effects.notes.told += 1;
+        self.effects.notes.propagated += 1;
         if self.effects.notes.wants_touched {
             self.effects.notes.touched.pop();
         }

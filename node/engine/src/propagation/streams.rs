@@ -6,7 +6,7 @@ use alloc::vec::Vec;
 
 use quoris_resp::parse_i64;
 
-use super::elements::{bulks, in_parts};
+use super::elements::{bulks, propagate_chunked};
 use super::values;
 use crate::command::Args;
 use crate::commands::options::is;
@@ -17,16 +17,16 @@ use crate::types::Stream;
 use crate::types::stream::StreamId;
 
 /// Streams up to this length are propagated in full when that is more exact.
-const SHORT: u64 = 100;
+const FULL_VALUE_LEN_MAX: u64 = 100;
 
 /// `XADD`: uses the generated ID, and the resulting length as an exact `MAXLEN`.
-pub(super) fn added(cx: &mut WriteCx<'_>, args: &Args<'_>, reply: &[u8]) {
+pub(super) fn xadd(cx: &mut WriteCx<'_>, args: &Args<'_>, reply: &[u8]) {
     let ids = bulks(reply);
     let (&[id], false) = (&ids[..], cx.effects.notes.touched.is_empty()) else {
         // An idempotent duplicate added nothing.
         return;
     };
-    let (mut at, mut trims, mut only_acknowledged, mut sender) = (2, false, false, None);
+    let (mut at, mut trims, mut only_acknowledged, mut producer_at) = (2, false, false, None);
     while let Some(word) = args.try_get(at) {
         at += match word.len() {
             5 | 6 if is(word, "maxlen") || is(word, "minid") => {
@@ -35,11 +35,11 @@ pub(super) fn added(cx: &mut WriteCx<'_>, args: &Args<'_>, reply: &[u8]) {
             }
             5 if is(word, "limit") => 2,
             4 if is(word, "idmp") => {
-                sender = Some(at);
+                producer_at = Some(at);
                 3
             }
             8 if is(word, "idmpauto") => {
-                sender = Some(at);
+                producer_at = Some(at);
                 2
             }
             5 if is(word, "acked") => {
@@ -53,54 +53,54 @@ pub(super) fn added(cx: &mut WriteCx<'_>, args: &Args<'_>, reply: &[u8]) {
     let key = cx.key(args, 1);
     let (count, mut len) = (length(cx, &key), itoa::Buffer::new());
     let trimmed = core::mem::take(&mut cx.effects.notes.trimmed);
-    let is_holed = only_acknowledged && !trimmed.is_empty();
-    if is_holed && count <= SHORT {
-        return values::one(cx, &key);
+    let leaves_gaps = only_acknowledged && !trimmed.is_empty();
+    if leaves_gaps && count <= FULL_VALUE_LEN_MAX {
+        return values::propagate_key(cx, &key);
     }
     let mut words = vec![&b"XADD"[..], key.bytes];
-    if trims && !is_holed {
+    if trims && !leaves_gaps {
         words.extend([&b"MAXLEN"[..], b"=", len.format(count).as_bytes()]);
     }
     words.push(id);
     words.extend(args.from(at + 1));
-    cx.tell(&words);
-    forgotten(cx, &key, &trimmed, is_holed);
-    if let Some((producer, name)) = sender.and_then(|it| producer_of(args, it, args.from(at + 1))) {
+    cx.propagate(&words);
+    propagate_trimmed(cx, &key, &trimmed, leaves_gaps);
+    if let Some((producer, name)) = producer_at.and_then(|it| producer_of(args, it, args.from(at + 1))) {
         let words = [&b"XIDMPRECORD"[..], key.bytes, producer, &name, id];
-        cx.effects.told.say_late(cx.db, words.into_iter());
+        cx.effects.replication.propagate_deferred(cx.db, words.into_iter());
     }
 }
 
 /// `XTRIM`: trims to the exact resulting length.
-pub(super) fn trimmed(cx: &mut WriteCx<'_>, args: &Args<'_>, _: &[u8]) {
+pub(super) fn xtrim(cx: &mut WriteCx<'_>, args: &Args<'_>, _: &[u8]) {
     let key = cx.key(args, 1);
     let (count, mut len) = (length(cx, &key), itoa::Buffer::new());
     let trimmed = core::mem::take(&mut cx.effects.notes.trimmed);
-    let is_holed = !trimmed.is_empty() && args.from(2).any(|word| is(word, "acked"));
-    if is_holed && count <= SHORT {
-        return values::one(cx, &key);
+    let leaves_gaps = !trimmed.is_empty() && args.from(2).any(|word| is(word, "acked"));
+    if leaves_gaps && count <= FULL_VALUE_LEN_MAX {
+        return values::propagate_key(cx, &key);
     }
-    if !is_holed {
-        cx.tell(&[b"XTRIM", key.bytes, b"MAXLEN", b"=", len.format(count).as_bytes()]);
+    if !leaves_gaps {
+        cx.propagate(&[b"XTRIM", key.bytes, b"MAXLEN", b"=", len.format(count).as_bytes()]);
     }
-    forgotten(cx, &key, &trimmed, is_holed);
+    propagate_trimmed(cx, &key, &trimmed, leaves_gaps);
 }
 
 /// Propagates trimmed entries: as `XDEL` if they were not the oldest, otherwise as `XACK` for every
 /// group. `XDEL` makes the group lag that older servers report less precise.
-fn forgotten(cx: &mut WriteCx<'_>, key: &Key<'_>, ids: &[StreamId], is_holed: bool) {
+fn propagate_trimmed(cx: &mut WriteCx<'_>, key: &Key<'_>, ids: &[StreamId], leaves_gaps: bool) {
     if ids.is_empty() {
         return;
     }
     let ids: Vec<Vec<u8>> = ids.iter().map(text).collect();
     let ids: Vec<&[u8]> = ids.iter().map(Vec::as_slice).collect();
-    if is_holed {
-        return in_parts(cx, &[b"XDEL", key.bytes], &ids);
+    if leaves_gaps {
+        return propagate_chunked(cx, &[b"XDEL", key.bytes], &ids);
     }
     let groups = cx.get::<Stream>(key).ok().flatten().into_iter().flat_map(Stream::groups);
     let groups: Vec<Vec<u8>> = groups.map(|(name, _)| name.to_vec()).collect();
     for group in groups {
-        in_parts(cx, &[b"XACK", key.bytes, &group], &ids);
+        propagate_chunked(cx, &[b"XACK", key.bytes, &group], &ids);
     }
 }
 
@@ -110,7 +110,7 @@ fn length(cx: &WriteCx<'_>, key: &Key<'_>) -> u64 {
 
 /// `XGROUP CREATE` and `SETID`: uses the stored `ENTRIESREAD` value, because not every server
 /// clamps it.
-pub(super) fn positioned(cx: &mut WriteCx<'_>, args: &Args<'_>, _: &[u8]) {
+pub(super) fn xgroup_position(cx: &mut WriteCx<'_>, args: &Args<'_>, _: &[u8]) {
     let mut words: Vec<&[u8]> = args.from(0).collect();
     let (key, mut number) = (cx.key(args, 2), itoa::Buffer::new());
     if let Some(at) = (5..args.len()).find(|at| is(args.get(*at), "entriesread"))
@@ -120,7 +120,7 @@ pub(super) fn positioned(cx: &mut WriteCx<'_>, args: &Args<'_>, _: &[u8]) {
     {
         *value = number.format(group.entries_read.unwrap_or(-1)).as_bytes();
     }
-    cx.tell(&words);
+    cx.propagate(&words);
 }
 
 /// `XREADGROUP`, `XCLAIM`, `XAUTOCLAIM`: propagates the resulting owner, delivery time and count of
@@ -132,34 +132,34 @@ pub(super) fn delivered(cx: &mut WriteCx<'_>, args: &Args<'_>, _: &[u8]) {
     } else {
         args.get(3)
     };
-    let (db, now) = (cx.db, core::mem::take(&mut cx.effects.notes.pending));
-    for (key, group_name, ids) in &now {
+    let (db, deliveries_noted) = (cx.db, core::mem::take(&mut cx.effects.notes.pending));
+    for (key, group_name, ids) in &deliveries_noted {
         let key = cx.keyspace.key(key);
         let entry = cx.keyspace.database(db).get(&key);
         let stream = entry.and_then(|entry| Stream::in_ref(entry.value()));
         let Some((stream, group)) = stream.and_then(|it| Some((it, it.group(group_name)?))) else {
             continue;
         };
-        let told = &mut cx.effects.told;
+        let buffer = &mut cx.effects.replication;
         let words: [&[u8]; 5] = [b"XGROUP", b"CREATECONSUMER", key.bytes, group_name, consumer];
-        told.say(db, &words);
+        buffer.propagate(db, &words);
         let held = |id: &StreamId| {
             let pending = group.pending().get(id)?;
             let owner = group.owner(pending)?;
             Some((owner.name(), pending.delivered_at_ms, pending.deliveries))
         };
-        for alike in ids.chunk_by(|one, other| held(one) == held(other)) {
-            let Some((owner, at_ms, deliveries)) = held(&alike[0]) else {
-                let ids: Vec<Vec<u8>> = alike.iter().map(text).collect();
+        for run in ids.chunk_by(|one, other| held(one) == held(other)) {
+            let Some((owner, at_ms, deliveries)) = held(&run[0]) else {
+                let ids: Vec<Vec<u8>> = run.iter().map(text).collect();
                 let words = [&b"XACK"[..], key.bytes, group_name.as_slice()];
                 let words: Vec<&[u8]> =
                     words.into_iter().chain(ids.iter().map(Vec::as_slice)).collect();
-                told.say(db, &words);
+                buffer.propagate(db, &words);
                 continue;
             };
             // `XCLAIM` of a deleted entry would remove it from the pending entries list.
             let ids: Vec<Vec<u8>> =
-                alike.iter().filter(|id| stream.contains(**id)).map(text).collect();
+                run.iter().filter(|id| stream.contains(**id)).map(text).collect();
             if ids.is_empty() {
                 continue;
             }
@@ -168,14 +168,14 @@ pub(super) fn delivered(cx: &mut WriteCx<'_>, args: &Args<'_>, _: &[u8]) {
             words.extend(ids.iter().map(Vec::as_slice));
             words.extend([&b"TIME"[..], time.format(at_ms).as_bytes(), b"RETRYCOUNT"]);
             words.extend([count.format(deliveries).as_bytes(), b"FORCE", b"JUSTID"]);
-            told.say(db, &words);
+            buffer.propagate(db, &words);
         }
         let mut read = itoa::Buffer::new();
         let read = read.format(group.entries_read.unwrap_or(-1)).as_bytes();
         let last = text(&group.last_id);
         let words: [&[u8]; 7] =
             [b"XGROUP", b"SETID", key.bytes, group_name, &last, b"ENTRIESREAD", read];
-        told.say(db, &words);
+        buffer.propagate(db, &words);
     }
 }
 
@@ -187,18 +187,18 @@ pub(super) fn removed(cx: &mut WriteCx<'_>, args: &Args<'_>, _: &[u8]) {
     let ids = ids.filter_map(|text| Some((text, entry_id(text)?)));
     let ids: Vec<(&[u8], StreamId)> = ids.collect();
     let key = cx.key(args, 1);
-    let Ok(Some(stream)) = cx.get::<Stream>(&key) else { return values::one(cx, &key) };
-    let mut said: Vec<(Vec<u8>, Vec<&[u8]>)> = Vec::new();
+    let Ok(Some(stream)) = cx.get::<Stream>(&key) else { return values::propagate_key(cx, &key) };
+    let mut acks: Vec<(Vec<u8>, Vec<&[u8]>)> = Vec::new();
     for (name, group) in stream.groups() {
         let acknowledged = ids.iter().filter(|(_, id)| !group.pending().contains_key(id));
-        said.push((name.to_vec(), acknowledged.map(|(text, _)| *text).collect()));
+        acks.push((name.to_vec(), acknowledged.map(|(text, _)| *text).collect()));
     }
     let gone = ids.iter().filter(|(_, id)| !stream.contains(*id)).map(|(text, _)| *text);
     let gone: Vec<&[u8]> = gone.collect();
-    for (group, acknowledged) in &said {
-        in_parts(cx, &[b"XACK", key.bytes, group.as_slice()], acknowledged);
+    for (group, acknowledged) in &acks {
+        propagate_chunked(cx, &[b"XACK", key.bytes, group.as_slice()], acknowledged);
     }
-    in_parts(cx, &[b"XDEL", key.bytes], &gone);
+    propagate_chunked(cx, &[b"XDEL", key.bytes], &gone);
 }
 
 fn text(id: &StreamId) -> Vec<u8> {

@@ -2,7 +2,7 @@
 
 use alloc::vec::Vec;
 
-use super::key_words;
+use super::key_indexes;
 use crate::command::{Args, Command};
 use crate::context::WriteCx;
 use crate::keyspace::{Key, ValueRef};
@@ -10,67 +10,67 @@ use crate::rdb;
 
 /// Propagates the values of the keys that the command modified. If it made only changes invisible
 /// to `WATCH`, uses the keys in its arguments.
-pub(super) fn touched(cx: &mut WriteCx<'_>, command: &'static Command, args: &Args<'_>) {
+pub(super) fn propagate_modified(cx: &mut WriteCx<'_>, command: &'static Command, args: &Args<'_>) {
     let mut keys = core::mem::take(&mut cx.effects.notes.touched);
     if keys.is_empty() {
         let db = cx.db;
-        keys.extend(key_words(command, args).into_iter().map(|word| (db, args[word].to_vec())));
+        keys.extend(key_indexes(command, args).into_iter().map(|word| (db, args[word].to_vec())));
     }
     keys.sort_unstable();
     keys.dedup();
     for (db, key) in &keys {
         let key = cx.keyspace.key(key);
-        one(&mut cx.in_database(*db), &key);
+        propagate_key(&mut cx.in_database(*db), &key);
     }
 }
 
 /// Propagates a key as `SET`, `RESTORE` or, if it is missing, `DEL`.
-pub(super) fn one(cx: &mut WriteCx<'_>, key: &Key<'_>) {
+pub(super) fn propagate_key(cx: &mut WriteCx<'_>, key: &Key<'_>) {
     let db = cx.db;
     let found = cx.keyspace.database(db).get(key).filter(|entry| cx.is_live(entry));
     let Some(entry) = found else {
-        return cx.tell(&[b"DEL", key.bytes]);
+        return cx.propagate(&[b"DEL", key.bytes]);
     };
     let mut number = itoa::Buffer::new();
     // For `RESTORE`, 0 means no TTL.
     let (expires, at_ms) = (entry.expire_at_ms().is_some(), entry.expire_at_ms().unwrap_or(0));
     let at_ms = number.format(at_ms).as_bytes();
     if let ValueRef::String(string) = entry.value() {
-        let told = &mut cx.effects.told;
+        let buffer = &mut cx.effects.replication;
         return string.with_bytes(|bytes| {
             let words: [&[u8]; 5] = [b"SET", key.bytes, bytes, b"PXAT", at_ms];
-            told.say(db, if expires { &words } else { &words[..3] });
+            buffer.propagate(db, if expires { &words } else { &words[..3] });
         });
     }
-    let mut deadlines = Vec::new();
-    let payload = rdb::dump_for_all(entry, &mut deadlines);
+    let mut field_ttls = Vec::new();
+    let payload = rdb::dump_compatible(entry, &mut field_ttls);
     let words: [&[u8]; 6] = [b"RESTORE", key.bytes, at_ms, &payload, b"REPLACE", b"ABSTTL"];
-    cx.effects.told.say(db, &words);
-    let fields = deadlines.into_iter().map(|(field, _)| (db, key.bytes.to_vec(), field));
-    cx.effects.notes.deadlines.extend(fields);
+    cx.effects.replication.propagate(db, &words);
+    let fields = field_ttls.into_iter().map(|(field, _)| (db, key.bytes.to_vec(), field));
+    cx.effects.notes.field_ttls.extend(fields);
 }
 
 /// Propagates all function libraries, replacing those on the Redis replica.
 pub(super) fn functions(cx: &mut WriteCx<'_>) {
     let sources: Vec<&[u8]> = cx.scripting.functions.sources().collect();
     if sources.is_empty() {
-        return cx.tell(&[b"FUNCTION", b"FLUSH"]);
+        return cx.propagate(&[b"FUNCTION", b"FLUSH"]);
     }
     let payload = rdb::dump_functions(sources.into_iter());
-    cx.tell(&[b"FUNCTION", b"RESTORE", &payload, b"FLUSH"]);
+    cx.propagate(&[b"FUNCTION", b"RESTORE", &payload, b"FLUSH"]);
 }
 
 /// Propagates a key's expiration time, for commands that change nothing else.
-pub(super) fn deadline(cx: &mut WriteCx<'_>, args: &Args<'_>, _: &[u8]) {
+pub(super) fn key_expiry(cx: &mut WriteCx<'_>, args: &Args<'_>, _: &[u8]) {
     let key = cx.key(args, 1);
     let Some(entry) = cx.entry(&key) else {
-        return cx.tell(&[b"DEL", key.bytes]);
+        return cx.propagate(&[b"DEL", key.bytes]);
     };
     match entry.expire_at_ms() {
-        None => cx.tell(&[b"PERSIST", key.bytes]),
+        None => cx.propagate(&[b"PERSIST", key.bytes]),
         Some(at_ms) => {
             let mut number = itoa::Buffer::new();
-            cx.tell(&[b"PEXPIREAT", key.bytes, number.format(at_ms).as_bytes()]);
+            cx.propagate(&[b"PEXPIREAT", key.bytes, number.format(at_ms).as_bytes()]);
         }
     }
 }

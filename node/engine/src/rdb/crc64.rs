@@ -49,7 +49,7 @@ mod tests {
     use super::crc64;
 
     #[test]
-    fn the_check_value_of_the_catalogue() {
+    fn matches_standard_check_value() {
         assert_eq!(crc64(0, b"123456789"), 0xe9c6_d914_c4b8_d9ca);
         assert_eq!(crc64(crc64(0, b"1234"), b"56789"), 0xe9c6_d914_c4b8_d9ca);
     }

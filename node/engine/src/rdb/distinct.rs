@@ -5,15 +5,15 @@
 
 use hashbrown::HashTable;
 
-use crate::keyspace::Rebuild;
+use crate::keyspace::ValueBuilder;
 use crate::types::Element;
 
 /// Up to this many elements are compared linearly.
 const FEW: usize = 64;
 
 /// Remembers fingerprints of the elements seen so far.
-pub(super) struct Distinct<'a> {
-    rebuild: &'a Rebuild,
+pub(super) struct DuplicateFilter<'a> {
+    builder: &'a ValueBuilder,
     seen: Seen,
 }
 
@@ -23,35 +23,35 @@ pub(super) struct Distinct<'a> {
 )]
 enum Seen {
     /// Fingerprints made of the length and last bytes.
-    Few { marks: [u64; FEW], len: usize },
+    Few { fingerprints: [u64; FEW], len: usize },
     /// Hashes of the elements.
     Many(HashTable<u64>),
 }
 
-impl<'a> Distinct<'a> {
-    pub(super) fn new(most: Option<usize>, rebuild: &'a Rebuild) -> Self {
-        let seen = match most {
-            Some(0..=FEW) => Seen::Few { marks: [0; FEW], len: 0 },
+impl<'a> DuplicateFilter<'a> {
+    pub(super) fn new(expected_len: Option<usize>, builder: &'a ValueBuilder) -> Self {
+        let seen = match expected_len {
+            Some(0..=FEW) => Seen::Few { fingerprints: [0; FEW], len: 0 },
             _ => Seen::Many(HashTable::new()),
         };
-        Distinct { rebuild, seen }
+        DuplicateFilter { builder, seen }
     }
 
     /// Returns true if the element is certainly new. False means that it may be a duplicate.
     #[inline]
     pub(super) fn is_new(&mut self, element: Element<'_>) -> bool {
         match &mut self.seen {
-            Seen::Few { marks, len } => {
-                let mark = mark_of(element);
-                if marks[..*len].contains(&mark) {
+            Seen::Few { fingerprints: marks, len } => {
+                let fingerprint = fingerprint_of(element);
+                if marks[..*len].contains(&fingerprint) {
                     return false;
                 }
-                marks[*len] = mark;
+                marks[*len] = fingerprint;
                 *len += 1;
                 true
             }
             Seen::Many(hashes) => {
-                let hash = element.with_bytes(|bytes| self.rebuild.hash_of(bytes));
+                let hash = element.with_bytes(|bytes| self.builder.hash_of(bytes));
                 if hashes.find(hash, |seen| *seen == hash).is_some() {
                     return false;
                 }
@@ -63,13 +63,13 @@ impl<'a> Distinct<'a> {
 }
 
 #[inline]
-fn mark_of(element: Element<'_>) -> u64 {
+fn fingerprint_of(element: Element<'_>) -> u64 {
     match element {
         Element::Integer(value) => (value as u64).rotate_left(8),
         Element::Bytes(bytes) => {
             let last = match bytes.last_chunk::<8>() {
                 Some(last) => u64::from_le_bytes(*last),
-                None => bytes.iter().fold(0, |mark, byte| mark << 8 | u64::from(*byte)),
+                None => bytes.iter().fold(0, |fingerprint, byte| fingerprint << 8 | u64::from(*byte)),
             };
             last.rotate_left(8) ^ (bytes.len() as u64) << 32
         }

@@ -2,8 +2,8 @@
 
 use alloc::vec::Vec;
 
-use super::{RdbError, dump_for_all, kind, restore, type_of};
-use crate::keyspace::{Content, Entry, KeyHasher, Rebuild, ValueRef};
+use super::{RdbError, dump_compatible, kind, restore, type_of};
+use crate::keyspace::{Content, Entry, KeyHasher, ValueBuilder, ValueRef};
 
 /// A value in the format of Redis 7.0, and what that format cannot hold.
 #[derive(Debug)]
@@ -11,7 +11,7 @@ pub struct Downgraded {
     /// The payload for `RESTORE`.
     pub payload: Vec<u8>,
     /// Hash fields with their expiration times, in milliseconds since the Unix epoch.
-    pub deadlines: Vec<(Vec<u8>, u64)>,
+    pub field_ttls: Vec<(Vec<u8>, u64)>,
     /// The value is a stream whose records for idempotent producers were left out.
     pub had_producers: bool,
 }
@@ -21,19 +21,19 @@ pub struct Downgraded {
 /// # Errors
 /// If the payload is invalid, or [`RdbError::Unsupported`] if the conversion would lose data.
 pub fn downgrade(payload: &[u8], limit: usize) -> Result<Downgraded, RdbError> {
-    let (loaded, _) = restore(payload, &Rebuild::new(&KeyHasher::new([0; 16])), limit)?;
+    let (loaded, _) = restore(payload, &ValueBuilder::new(&KeyHasher::new([0; 16])), limit)?;
     let entry = Entry::new(b"", Content::Owned(loaded.value), None);
     let had_producers = match entry.value() {
         ValueRef::Set(set) if set.earliest_ms().is_some() => {
             return Err(RdbError::Unsupported("a set whose members expire"));
         }
-        ValueRef::Stream(_) if type_of(&entry) == kind::STREAM_OF_8_8 => {
+        ValueRef::Stream(_) if type_of(&entry) == kind::STREAM_8_8 => {
             return Err(RdbError::Unsupported("a stream with entries released by XNACK"));
         }
         ValueRef::Stream(stream) => stream.producers().is_some(),
         _ => false,
     };
-    let mut deadlines = Vec::new();
-    let payload = dump_for_all(&entry, &mut deadlines);
-    Ok(Downgraded { payload, deadlines, had_producers })
+    let mut field_ttls = Vec::new();
+    let payload = dump_compatible(&entry, &mut field_ttls);
+    Ok(Downgraded { payload, field_ttls, had_producers })
 }

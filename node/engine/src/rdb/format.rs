@@ -32,7 +32,7 @@ impl Format {
     pub(crate) const HEADER: &[u8; 9] = b"REDIS0010";
 
     /// The format of [`Format::HEADER`].
-    pub(crate) const OURS: Format = Format(10);
+    pub(crate) const NATIVE: Format = Format(10);
 
     /// Validates a version number.
     ///
@@ -94,7 +94,7 @@ impl Format {
     pub(super) fn kind(self, byte: u8) -> Result<u8, RdbError> {
         let what = match (self.is_valkey(), byte) {
             (_, 0..=7 | 9..=21) | (false, 22..=27 | 34 | 35) => return Ok(byte),
-            (true, 22) => return Ok(kind::HASH_OF_VALKEY),
+            (true, 22) => return Ok(kind::VALKEY_HASH_TTL),
             (true, 23) => "a hash of paths",
             (false, 28) => "an array",
             (false, 29..=32) => "a hash with a template",
@@ -112,7 +112,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn files_are_told_by_their_first_bytes() {
+    fn header_determines_version() {
         let table: &[(&[u8], Result<u16, RdbError>)] = &[
             (b"REDIS0006", Ok(6)),
             (b"REDIS0012", Ok(12)),

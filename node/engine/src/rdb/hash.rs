@@ -2,27 +2,27 @@
 
 use core::ops::Range;
 
-use super::distinct::Distinct;
+use super::distinct::DuplicateFilter;
 use super::input::Input;
 use super::listpack::{self, Listpack};
-use super::load::{DISORDERED_MAX, filled, fresh, groups};
+use super::load::{UNSORTED_LEN_MAX, require_non_empty, require_unique, groups};
 use super::output::{Dialect, Output};
 use super::{RdbError, kind, ziplist, zipmap};
-use crate::keyspace::Rebuild;
+use crate::keyspace::ValueBuilder;
 use crate::types::{Element, Encoding, Hash};
 
 /// The latest expiration time that Redis allows, in milliseconds since the Unix epoch.
-const DEADLINE_MS_MAX: u64 = (1 << 48) - 2;
+const EXPIRE_AT_MS_MAX: u64 = (1 << 48) - 2;
 
-pub(super) const BAD_DEADLINE: RdbError = RdbError::Corrupt("expiration time");
+pub(super) const BAD_EXPIRY: RdbError = RdbError::Corrupt("expiration time");
 
 /// The type byte of a hash.
 pub(super) fn type_of(hash: &Hash) -> u8 {
     match (hash.encoding(), hash.is_timed()) {
         (Encoding::Hashtable, false) => kind::HASH,
-        (Encoding::Hashtable, true) => kind::HASH_DEADLINES,
+        (Encoding::Hashtable, true) => kind::HASH_TTL,
         (_, false) => kind::HASH_LISTPACK,
-        (_, true) => kind::HASH_LISTPACK_DEADLINES,
+        (_, true) => kind::HASH_LISTPACK_TTL,
     }
 }
 
@@ -31,19 +31,19 @@ pub(super) fn untimed_type_of(hash: &Hash) -> u8 {
     if hash.encoding() == Encoding::Hashtable { kind::HASH } else { kind::HASH_LISTPACK }
 }
 
-fn tells_deadlines(hash: &Hash, out: &Output<'_>) -> bool {
+fn writes_ttls(hash: &Hash, out: &Output<'_>) -> bool {
     hash.is_timed() && out.dialect == Dialect::Newest
 }
 
 /// Appends a hash in the format of its type byte.
 pub(super) fn save(hash: &Hash, out: &mut Output<'_>) {
     save_earliest(hash, out);
-    let timed = tells_deadlines(hash, out);
+    let timed = writes_ttls(hash, out);
     if hash.is_compact() {
         if hash.is_timed() && !timed {
-            hash.records().for_each(|record| out.left_out(record.field, record.deadline_ms));
+            hash.records().for_each(|record| out.record_omitted_ttl(record.field, record.deadline_ms));
         }
-        return out.written(|bytes| {
+        return out.string_with(|bytes| {
             let mut listpack = Listpack::begin(bytes);
             for record in hash.records() {
                 listpack.push(record.field);
@@ -61,20 +61,20 @@ pub(super) fn save(hash: &Hash, out: &mut Output<'_>) {
 
 /// Appends the earliest expiration time, which precedes a hash with TTLs.
 pub(super) fn save_earliest(hash: &Hash, out: &mut Output<'_>) {
-    if tells_deadlines(hash, out) {
+    if writes_ttls(hash, out) {
         out.bytes.extend_from_slice(&hash.earliest_ms().unwrap_or(0).to_le_bytes());
     }
 }
 
 /// Appends a range of fields of a hashtable-encoded hash.
-pub(super) fn save_records(hash: &Hash, places: Range<usize>, out: &mut Output<'_>) {
+pub(super) fn save_records(hash: &Hash, indexes: Range<usize>, out: &mut Output<'_>) {
     let earliest_ms = hash.earliest_ms().unwrap_or(0);
-    let timed = tells_deadlines(hash, out);
-    for record in hash.records().between(places) {
+    let timed = writes_ttls(hash, out);
+    for record in hash.records().between(indexes) {
         if timed {
             out.length(record.deadline_ms.map_or(0, |at_ms| at_ms - earliest_ms + 1));
         } else {
-            out.left_out(record.field, record.deadline_ms);
+            out.record_omitted_ttl(record.field, record.deadline_ms);
         }
         out.element(record.field);
         out.element(record.value);
@@ -85,7 +85,7 @@ pub(super) fn save_records(hash: &Hash, places: Range<usize>, out: &mut Output<'
 ///
 /// # Errors
 /// Fails if the input is truncated or is not a valid, non-empty hash.
-pub(super) fn load(kind: u8, input: &mut Input<'_>, rebuild: &Rebuild) -> Result<Hash, RdbError> {
+pub(super) fn load(kind: u8, input: &mut Input<'_>, builder: &ValueBuilder) -> Result<Hash, RdbError> {
     let hash = match kind {
         kind::HASH_LISTPACK => {
             let bytes = input.string()?;
@@ -94,66 +94,66 @@ pub(super) fn load(kind: u8, input: &mut Input<'_>, rebuild: &Rebuild) -> Result
             // Subtract what is not stored: at least one trailer byte per element, and the
             // terminator.
             let size = size.saturating_sub(1 + len.unwrap_or(0));
-            load_short(groups(elements), len, size, rebuild)?
+            load_compact(groups(elements), len, size, builder)?
         }
         kind::HASH_ZIPLIST => {
             let bytes = input.string()?;
             let elements = ziplist::Elements::new(&bytes)?;
             let len = elements.len();
-            load_short(groups(elements), len, 0, rebuild)?
+            load_compact(groups(elements), len, 0, builder)?
         }
         kind::HASH_ZIPMAP => {
             let bytes = input.string()?;
             let pairs = zipmap::Pairs::new(&bytes)?;
             let len = pairs.len().map(|len| 2 * len);
-            load_short(pairs, len, 0, rebuild)?
+            load_compact(pairs, len, 0, builder)?
         }
-        kind::HASH_LISTPACK_DEADLINES | kind::HASH_LISTPACK_DEADLINES_EARLY => {
-            if kind == kind::HASH_LISTPACK_DEADLINES {
+        kind::HASH_LISTPACK_TTL | kind::HASH_LISTPACK_TTL_PRE_GA => {
+            if kind == kind::HASH_LISTPACK_TTL {
                 input.array::<8>()?;
             }
-            load_short_timed(&input.string()?, rebuild)?
+            load_compact_timed(&input.string()?, builder)?
         }
-        _ => load_table(kind, input, rebuild)?,
+        _ => load_table(kind, input, builder)?,
     };
     let len = hash.len();
-    filled(hash, len)
+    require_non_empty(hash, len)
 }
 
-fn load_short<'a>(
+fn load_compact<'a>(
     pairs: impl Iterator<Item = Result<[Element<'a>; 2], RdbError>>,
     len: Option<usize>,
     size: usize,
-    rebuild: &Rebuild,
+    builder: &ValueBuilder,
 ) -> Result<Hash, RdbError> {
-    let mut hash = rebuild.hash(Encoding::Listpack);
-    hash.make_room(len.unwrap_or(0) / 2, size);
-    let mut distinct = Distinct::new(len.map(|len| len / 2), rebuild);
+    let mut hash = builder.hash(Encoding::Listpack);
+    hash.preallocate(len.unwrap_or(0) / 2, size);
+    let mut distinct = DuplicateFilter::new(len.map(|len| len / 2), builder);
     for pair in pairs {
         let [field, value] = pair?;
-        fresh(distinct.is_new(field) || !contains(&hash, field))?;
+        require_unique(distinct.is_new(field) || !contains(&hash, field))?;
         hash.append(field, value, None);
     }
     Ok(hash)
 }
 
 /// Reads a listpack of field, value and expiration time triples.
-fn load_short_timed(bytes: &[u8], rebuild: &Rebuild) -> Result<Hash, RdbError> {
-    let mut hash = rebuild.hash(Encoding::TimedListpack);
+fn load_compact_timed(bytes: &[u8], builder: &ValueBuilder) -> Result<Hash, RdbError> {
+    let mut hash = builder.hash(Encoding::TimedListpack);
     let elements = listpack::Elements::new(bytes)?;
-    let mut distinct = Distinct::new(elements.len().map(|len| len / 3), rebuild);
+    let mut distinct = DuplicateFilter::new(elements.len().map(|len| len / 3), builder);
     let mut latest_ms = 0;
     for record in groups(elements) {
         let [field, value, at_ms] = record?;
-        let Element::Integer(at_ms) = at_ms else { return Err(BAD_DEADLINE) };
-        let at_ms = deadline(u64::try_from(at_ms).map_err(|_| BAD_DEADLINE)?)?;
-        fresh(distinct.is_new(field) || !contains(&hash, field))?;
+        let Element::Integer(at_ms) = at_ms else { return Err(BAD_EXPIRY) };
+        let at_ms = parse_expiry(u64::try_from(at_ms).map_err(|_| BAD_EXPIRY)?)?;
+        require_unique(distinct.is_new(field) || !contains(&hash, field))?;
         if at_ms.unwrap_or(u64::MAX) >= latest_ms {
             latest_ms = at_ms.unwrap_or(u64::MAX);
             hash.append(field, value, at_ms);
-        } else if hash.len() <= DISORDERED_MAX {
+        } else if hash.len() <= UNSORTED_LEN_MAX {
             field.with_bytes(|field| {
-                value.with_bytes(|value| rebuild.set_field(&mut hash, field, value, at_ms))
+                value.with_bytes(|value| builder.set_field(&mut hash, field, value, at_ms))
             });
         } else {
             return Err(RdbError::Corrupt("order of expiration times"));
@@ -167,14 +167,14 @@ fn contains(hash: &Hash, field: Element<'_>) -> bool {
     hash.records().any(|record| record.field == field)
 }
 
-fn load_table(kind: u8, input: &mut Input<'_>, rebuild: &Rebuild) -> Result<Hash, RdbError> {
-    let mut hash = rebuild.hash(Encoding::Hashtable);
+fn load_table(kind: u8, input: &mut Input<'_>, builder: &ValueBuilder) -> Result<Hash, RdbError> {
+    let mut hash = builder.hash(Encoding::Hashtable);
     let mut earliest_ms = 1;
-    if kind == kind::HASH_DEADLINES {
+    if kind == kind::HASH_TTL {
         earliest_ms = u64::from_le_bytes(input.array()?);
     }
     let count = input.count()?;
-    hash.make_room(input.likely(count), 0);
+    hash.preallocate(input.capacity_hint(count), 0);
     load_fields(kind, earliest_ms, count, &mut hash, input)?;
     Ok(hash)
 }
@@ -189,28 +189,28 @@ pub(super) fn load_fields(
 ) -> Result<(), RdbError> {
     for _ in 0..count {
         let mut at_ms = None;
-        if matches!(kind, kind::HASH_DEADLINES | kind::HASH_DEADLINES_EARLY)
-            && let Some(later) = input.length()?.checked_sub(1)
+        if matches!(kind, kind::HASH_TTL | kind::HASH_TTL_PRE_GA)
+            && let Some(delta) = input.length()?.checked_sub(1)
         {
-            at_ms = deadline(earliest_ms.checked_add(later).ok_or(BAD_DEADLINE)?)?;
+            at_ms = parse_expiry(earliest_ms.checked_add(delta).ok_or(BAD_EXPIRY)?)?;
         }
         let (field, value) = (input.text()?, input.text()?);
-        if kind == kind::HASH_OF_VALKEY {
+        if kind == kind::VALKEY_HASH_TTL {
             at_ms = match i64::from_le_bytes(input.array()?) {
                 -1 => None,
-                at_ms => deadline(u64::try_from(at_ms).map_err(|_| BAD_DEADLINE)?)?,
+                at_ms => parse_expiry(u64::try_from(at_ms).map_err(|_| BAD_EXPIRY)?)?,
             };
         }
-        fresh(hash.append(field.element(), value.element(), at_ms))?;
+        require_unique(hash.append(field.element(), value.element(), at_ms))?;
     }
     Ok(())
 }
 
 /// Validates an expiration time. 0 means none.
-pub(super) fn deadline(at_ms: u64) -> Result<Option<u64>, RdbError> {
+pub(super) fn parse_expiry(at_ms: u64) -> Result<Option<u64>, RdbError> {
     match at_ms {
         0 => Ok(None),
-        1..=DEADLINE_MS_MAX => Ok(Some(at_ms)),
-        _ => Err(BAD_DEADLINE),
+        1..=EXPIRE_AT_MS_MAX => Ok(Some(at_ms)),
+        _ => Err(BAD_EXPIRY),
     }
 }

@@ -15,7 +15,7 @@ pub(crate) struct Input<'a> {
 
 /// How a length was written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Form {
+pub(super) enum LengthForm {
     /// The shortest form, or one that carries no marker.
     Plain,
     /// In the 32-bit form, although a shorter one would do.
@@ -29,7 +29,7 @@ pub(super) enum Text<'a> {
     /// An integer-encoded string.
     Integer(i64),
     /// Its bytes, and the form of their length.
-    Bytes(Cow<'a, [u8]>, Form),
+    Bytes(Cow<'a, [u8]>, LengthForm),
 }
 
 impl<'a> Text<'a> {
@@ -51,16 +51,16 @@ impl<'a> Text<'a> {
     }
 
     /// How its length was written.
-    pub(super) fn form(&self) -> Form {
+    pub(super) fn form(&self) -> LengthForm {
         match self {
-            Text::Integer(_) => Form::Plain,
+            Text::Integer(_) => LengthForm::Plain,
             Text::Bytes(_, form) => *form,
         }
     }
 }
 
 enum Length {
-    Plain(u64, Form),
+    Plain(u64, LengthForm),
     Encoding(u8),
 }
 
@@ -107,17 +107,17 @@ impl<'a> Input<'a> {
         let first = self.byte()?;
         let low = u64::from(first & 0x3f);
         Ok(match first >> 6 {
-            0 => Length::Plain(low, Form::Plain),
-            1 => Length::Plain(low << 8 | u64::from(self.byte()?), Form::Plain),
+            0 => Length::Plain(low, LengthForm::Plain),
+            1 => Length::Plain(low << 8 | u64::from(self.byte()?), LengthForm::Plain),
             3 => Length::Encoding(first & 0x3f),
             _ if first == 0x80 => {
                 let length = u64::from(u32::from_be_bytes(self.array()?));
-                let form = if length < 1 << 14 { Form::Wide } else { Form::Plain };
+                let form = if length < 1 << 14 { LengthForm::Wide } else { LengthForm::Plain };
                 Length::Plain(length, form)
             }
             _ if first == 0x81 => {
                 let length = u64::from_be_bytes(self.array()?);
-                let form = if length < 1 << 32 { Form::Widest } else { Form::Plain };
+                let form = if length < 1 << 32 { LengthForm::Widest } else { LengthForm::Plain };
                 Length::Plain(length, form)
             }
             _ => return Err(RdbError::Corrupt("length")),
@@ -130,7 +130,7 @@ impl<'a> Input<'a> {
         self.length_with_form().map(|(length, _)| length)
     }
 
-    fn length_with_form(&mut self) -> Result<(u64, Form), RdbError> {
+    fn length_with_form(&mut self) -> Result<(u64, LengthForm), RdbError> {
         match self.length_or_encoding()? {
             Length::Plain(length, form) => Ok((length, form)),
             Length::Encoding(_) => Err(RdbError::Corrupt("length")),
@@ -143,7 +143,7 @@ impl<'a> Input<'a> {
     }
 
     /// A number of elements, each of which takes at least a byte, and how it was written.
-    pub(super) fn count_with_form(&mut self) -> Result<(usize, Form), RdbError> {
+    pub(super) fn count_with_form(&mut self) -> Result<(usize, LengthForm), RdbError> {
         let (count, form) = self.length_with_form()?;
         match usize::try_from(count) {
             Ok(count) if count <= self.rest.len() => Ok((count, form)),
@@ -153,7 +153,7 @@ impl<'a> Input<'a> {
 
     /// Bounds a declared element count for preallocation. Assumes four input bytes per element,
     /// because few distinct elements can be shorter.
-    pub(super) fn likely(&self, count: usize) -> usize {
+    pub(super) fn capacity_hint(&self, count: usize) -> usize {
         count.min(self.rest.len() / 4)
     }
 
@@ -187,7 +187,7 @@ impl<'a> Input<'a> {
             Length::Encoding(0) => Text::Integer(i8::from_le_bytes(self.array()?).into()),
             Length::Encoding(1) => Text::Integer(i16::from_le_bytes(self.array()?).into()),
             Length::Encoding(2) => Text::Integer(i32::from_le_bytes(self.array()?).into()),
-            Length::Encoding(3) => Text::Bytes(Cow::Owned(self.compressed()?), Form::Plain),
+            Length::Encoding(3) => Text::Bytes(Cow::Owned(self.compressed()?), LengthForm::Plain),
             Length::Encoding(_) => return Err(RdbError::Corrupt("string")),
         })
     }

@@ -2,12 +2,12 @@
 
 use alloc::vec::Vec;
 
-use super::input::{Form, Input, Text};
+use super::input::{LengthForm, Input, Text};
 use super::listpack::{self, Listpack, push_packed};
-use super::load::filled;
+use super::load::require_non_empty;
 use super::output::{Output, save_length_widest};
 use super::{RdbError, kind, ziplist};
-use crate::keyspace::Rebuild;
+use crate::keyspace::ValueBuilder;
 use crate::types::{Element, Encoding, List, packed_size};
 
 /// Containers of a list's nodes.
@@ -19,14 +19,14 @@ mod node {
 /// Target size of a list node. A longer element gets its own node.
 const NODE_BYTES: usize = 8 * 1024;
 /// A list in a pre-listpack format is loaded as a quicklist above this size.
-const SHORT_BYTES_MAX: usize = 8185;
+const LISTPACK_BYTES_MAX: usize = 8185;
 
 /// Appends a list. Node boundaries depend only on the elements, not on the in-memory layout.
 pub(super) fn save(list: &List, out: &mut Output<'_>) {
     if list.encoding() == Encoding::Listpack {
         out.length(1);
         out.length(node::PACKED);
-        return out.written(|bytes| {
+        return out.string_with(|bytes| {
             let mut listpack = Listpack::begin(bytes);
             list.packed(0).for_each(|(packed, count)| listpack.extend(packed, count));
             listpack.finish();
@@ -38,7 +38,7 @@ pub(super) fn save(list: &List, out: &mut Output<'_>) {
 }
 
 /// An item produced while splitting a quicklist into RDB nodes.
-enum Part<'a> {
+enum NodeItem<'a> {
     /// Listpack-encoded elements of the current node, and their count.
     Elements(&'a [u8], usize),
     /// The node ends here.
@@ -49,7 +49,7 @@ enum Part<'a> {
 
 /// Splits a quicklist into nodes, starting at the node boundary `from` and stopping after about
 /// `bytes`. Returns the index of the next element.
-fn cut(list: &List, from: usize, bytes: usize, each: &mut dyn FnMut(Part<'_>)) -> usize {
+fn split_nodes(list: &List, from: usize, bytes: usize, each: &mut dyn FnMut(NodeItem<'_>)) -> usize {
     let (mut next, mut passed, mut open) = (from, 0, 0);
     for (packed, _) in list.packed(from) {
         let (mut start, mut at, mut count) = (0, 0, 0);
@@ -61,13 +61,13 @@ fn cut(list: &List, from: usize, bytes: usize, each: &mut dyn FnMut(Part<'_>)) -
             }
             if long || open >= NODE_BYTES {
                 if count > 0 {
-                    each(Part::Elements(&packed[start..at], count));
+                    each(NodeItem::Elements(&packed[start..at], count));
                 }
                 if open > 0 {
-                    each(Part::End);
+                    each(NodeItem::End);
                 }
                 if long {
-                    each(Part::Long(&packed[at..at + size]));
+                    each(NodeItem::Long(&packed[at..at + size]));
                     (at, passed) = (at + size, passed + size);
                 }
                 passed += open;
@@ -79,11 +79,11 @@ fn cut(list: &List, from: usize, bytes: usize, each: &mut dyn FnMut(Part<'_>)) -
             }
         }
         if count > 0 {
-            each(Part::Elements(&packed[start..], count));
+            each(NodeItem::Elements(&packed[start..], count));
         }
     }
     if open > 0 {
-        each(Part::End);
+        each(NodeItem::End);
     }
     next
 }
@@ -92,8 +92,8 @@ fn cut(list: &List, from: usize, bytes: usize, each: &mut dyn FnMut(Part<'_>)) -
 /// element, and the count.
 pub(super) fn count_nodes(list: &List, from: usize, bytes: usize) -> (usize, u64) {
     let mut count = 0;
-    let next = cut(list, from, bytes, &mut |part| {
-        count += u64::from(!matches!(part, Part::Elements(..)));
+    let next = split_nodes(list, from, bytes, &mut |part| {
+        count += u64::from(!matches!(part, NodeItem::Elements(..)));
     });
     (next, count)
 }
@@ -102,12 +102,12 @@ pub(super) fn count_nodes(list: &List, from: usize, bytes: usize) -> (usize, u64
 /// element.
 pub(super) fn save_nodes(list: &List, from: usize, bytes: usize, out: &mut Output<'_>) -> usize {
     let (mut open, mut open_len) = (Vec::new(), 0);
-    cut(list, from, bytes, &mut |part| match part {
-        Part::Elements(packed, count) => {
+    split_nodes(list, from, bytes, &mut |part| match part {
+        NodeItem::Elements(packed, count) => {
             open.extend_from_slice(packed);
             open_len += count;
         }
-        Part::End => {
+        NodeItem::End => {
             out.length(node::PACKED);
             let pack = |bytes: &mut Vec<u8>| {
                 let mut listpack = Listpack::begin(bytes);
@@ -121,12 +121,12 @@ pub(super) fn save_nodes(list: &List, from: usize, bytes: usize, out: &mut Outpu
                 save_length_widest(only.len() as u64, out.bytes);
                 out.bytes.extend_from_slice(&only);
             } else {
-                out.written(pack);
+                out.string_with(pack);
             }
             open.clear();
             open_len = 0;
         }
-        Part::Long(packed) => {
+        NodeItem::Long(packed) => {
             // A string of this size has a five-byte header: one tag byte and the length.
             let head = packed.split_first_chunk::<5>().expect("a long element has a five-byte header");
             let ([_, len @ ..], text) = head;
@@ -140,11 +140,11 @@ pub(super) fn save_nodes(list: &List, from: usize, bytes: usize, out: &mut Outpu
 ///
 /// # Errors
 /// Fails if the input is truncated or is not a valid, non-empty list.
-pub(super) fn load(kind: u8, input: &mut Input<'_>, rebuild: &Rebuild) -> Result<List, RdbError> {
+pub(super) fn load(kind: u8, input: &mut Input<'_>, builder: &ValueBuilder) -> Result<List, RdbError> {
     if kind == kind::LIST {
-        return load_nodes(input, rebuild);
+        return load_nodes(input, builder);
     }
-    let mut list = Growing { list: rebuild.list(Encoding::Listpack), packed: Vec::new(), count: 0 };
+    let mut list = ListBuilder { list: builder.list(Encoding::Listpack), packed: Vec::new(), count: 0 };
     if kind == kind::LIST_ELEMENTS {
         for _ in 0..input.count()? {
             list.push(input.text()?.element());
@@ -159,23 +159,23 @@ pub(super) fn load(kind: u8, input: &mut Input<'_>, rebuild: &Rebuild) -> Result
     }
     let list = list.finish();
     let len = list.len();
-    filled(list, len)
+    require_non_empty(list, len)
 }
 
-fn load_nodes(input: &mut Input<'_>, rebuild: &Rebuild) -> Result<List, RdbError> {
+fn load_nodes(input: &mut Input<'_>, builder: &ValueBuilder) -> Result<List, RdbError> {
     let nodes = input.count()?;
     let mut list = List::default();
     for index in 0..nodes {
         let container = input.length()?;
         let text = input.text()?;
-        let long = nodes > 1 || container == node::PLAIN || text.form() == Form::Widest;
+        let long = nodes > 1 || container == node::PLAIN || text.form() == LengthForm::Widest;
         if index == 0 && long {
-            list = rebuild.list(Encoding::Quicklist);
+            list = builder.list(Encoding::Quicklist);
         }
         append_node(&mut list, container, &text)?;
     }
     let len = list.len();
-    filled(list, len)
+    require_non_empty(list, len)
 }
 
 /// Reads one node and appends its elements to a quicklist.
@@ -212,13 +212,13 @@ fn push(list: &mut List, element: Element<'_>) {
 }
 
 /// Builds a list, converting it to a quicklist when it outgrows a listpack.
-struct Growing {
+struct ListBuilder {
     list: List,
     packed: Vec<u8>,
     count: usize,
 }
 
-impl Growing {
+impl ListBuilder {
     fn push(&mut self, element: Element<'_>) {
         push_packed(&mut self.packed, element);
         self.count += 1;
@@ -231,7 +231,7 @@ impl Growing {
         if self.count == 0 {
             return;
         }
-        if self.list.byte_len() + self.packed.len() > SHORT_BYTES_MAX {
+        if self.list.byte_len() + self.packed.len() > LISTPACK_BYTES_MAX {
             self.list.make_chain();
         }
         self.list.append_packed(&self.packed, self.count);

@@ -62,16 +62,16 @@ impl<'a> Listpack<'a> {
 /// is not in canonical encoding.
 pub(super) fn packed(bytes: &[u8]) -> Result<Option<(&[u8], usize)>, RdbError> {
     let mut elements = Elements::new(bytes)?;
-    let (mut count, mut alike) = (0, true);
+    let (mut count, mut is_canonical) = (0, true);
     let mut before = elements.byte_len();
     while let Some(element) = elements.next() {
         let size = Encoded::new(element?).len();
         let after = elements.byte_len();
-        alike &= before - after == size + trailer_len(size);
+        is_canonical &= before - after == size + trailer_len(size);
         before = after;
         count += 1;
     }
-    Ok(alike.then(|| (&bytes[HEADER..bytes.len() - 1], count)))
+    Ok(is_canonical.then(|| (&bytes[HEADER..bytes.len() - 1], count)))
 }
 
 /// Appends one listpack-encoded element.

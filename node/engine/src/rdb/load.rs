@@ -2,10 +2,10 @@
 
 use alloc::boxed::Box;
 
-use super::input::{Form, Input, Text};
+use super::input::{LengthForm, Input, Text};
 use super::module::ModuleName;
 use super::{Loaded, RdbError, hash, kind, list, set, sorted_set, stream, timed_set};
-use crate::keyspace::{Content, Entry, Rebuild, StringRef, StringValue, Value};
+use crate::keyspace::{Content, Entry, ValueBuilder, StringRef, StringValue, Value};
 use crate::types::Element;
 
 /// Reads a value with type byte `kind`.
@@ -16,9 +16,9 @@ use crate::types::Element;
 pub(crate) fn load_value(
     kind: u8,
     input: &mut Input<'_>,
-    rebuild: &Rebuild,
+    builder: &ValueBuilder,
 ) -> Result<Loaded, RdbError> {
-    let (content, raw) = load_content(kind, input, rebuild)?;
+    let (content, raw) = load_content(kind, input, builder)?;
     Ok(Loaded { value: content.into_value(), raw })
 }
 
@@ -31,7 +31,7 @@ pub(crate) fn load_entry(
     expire_at_ms: Option<u64>,
     kind: u8,
     input: &mut Input<'_>,
-    rebuild: &Rebuild,
+    builder: &ValueBuilder,
 ) -> Result<Entry, RdbError> {
     if kind == kind::STRING {
         let text = input.text()?;
@@ -40,44 +40,44 @@ pub(crate) fn load_entry(
         entry.set_raw(raw);
         return Ok(entry);
     }
-    let (content, _) = load_content(kind, input, rebuild)?;
+    let (content, _) = load_content(kind, input, builder)?;
     Ok(Entry::new(key, content, expire_at_ms))
 }
 
 fn load_content(
     kind: u8,
     input: &mut Input<'_>,
-    rebuild: &Rebuild,
+    builder: &ValueBuilder,
 ) -> Result<(Content<'static>, bool), RdbError> {
     let value = match kind {
         kind::STRING => return load_string(input),
         kind::LIST | kind::LIST_ELEMENTS | kind::LIST_ZIPLIST | kind::LIST_ZIPLISTS => {
-            Value::List(Box::new(list::load(kind, input, rebuild)?))
+            Value::List(Box::new(list::load(kind, input, builder)?))
         }
         kind::SET | kind::SET_INTEGERS | kind::SET_LISTPACK => {
-            Value::Set(Box::new(set::load(kind, input, rebuild)?))
+            Value::Set(Box::new(set::load(kind, input, builder)?))
         }
-        kind::SET_DEADLINES | kind::SET_LISTPACK_DEADLINES => {
-            Value::Set(Box::new(timed_set::load(kind, input, rebuild)?))
+        kind::SET_TTL | kind::SET_LISTPACK_TTL => {
+            Value::Set(Box::new(timed_set::load(kind, input, builder)?))
         }
         kind::HASH
         | kind::HASH_ZIPMAP
         | kind::HASH_ZIPLIST
         | kind::HASH_LISTPACK
-        | kind::HASH_DEADLINES_EARLY..=kind::HASH_LISTPACK_DEADLINES
-        | kind::HASH_OF_VALKEY => Value::Hash(Box::new(hash::load(kind, input, rebuild)?)),
+        | kind::HASH_TTL_PRE_GA..=kind::HASH_LISTPACK_TTL
+        | kind::VALKEY_HASH_TTL => Value::Hash(Box::new(hash::load(kind, input, builder)?)),
         kind::SORTED_SET
-        | kind::SORTED_SET_PRINTED
+        | kind::SORTED_SET_TEXT_SCORES
         | kind::SORTED_SET_ZIPLIST
         | kind::SORTED_SET_LISTPACK => {
-            Value::SortedSet(Box::new(sorted_set::load(kind, input, rebuild)?))
+            Value::SortedSet(Box::new(sorted_set::load(kind, input, builder)?))
         }
-        kind::STREAM_OF_5
-        | kind::STREAM_OF_7_0
+        kind::STREAM_5_0
+        | kind::STREAM_7_0
         | kind::STREAM
-        | kind::STREAM_OF_8_6
-        | kind::STREAM_OF_8_8 => Value::Stream(Box::new(stream::load(kind, input)?)),
-        kind::MODULE_EARLY | kind::MODULE => {
+        | kind::STREAM_8_6
+        | kind::STREAM_8_8 => Value::Stream(Box::new(stream::load(kind, input)?)),
+        kind::MODULE_PRE_GA | kind::MODULE => {
             return Err(RdbError::Module(ModuleName::of(input.length()?)));
         }
         unknown => return Err(RdbError::UnknownType(unknown)),
@@ -99,23 +99,23 @@ fn load_string(input: &mut Input<'_>) -> Result<(Content<'static>, bool), RdbErr
 fn string_of<'a>(text: &'a Text<'_>) -> (StringRef<'a>, bool) {
     match text {
         Text::Integer(value) => (StringRef::Integer(*value), false),
-        Text::Bytes(bytes, Form::Plain) => (StringRef::of(bytes), false),
-        Text::Bytes(bytes, form) => (StringRef::Bytes(bytes), *form == Form::Wide),
+        Text::Bytes(bytes, LengthForm::Plain) => (StringRef::of(bytes), false),
+        Text::Bytes(bytes, form) => (StringRef::Bytes(bytes), *form == LengthForm::Wide),
     }
 }
 
 /// Maximum size of a compact collection into which out-of-order elements are inserted one by one.
 /// Redis writes them in order.
-pub(super) const DISORDERED_MAX: usize = 4096;
+pub(super) const UNSORTED_LEN_MAX: usize = 4096;
 
 /// Refuses an empty collection. Call it after the whole value was read, so that a file can continue.
-pub(super) fn filled<T>(collection: T, len: usize) -> Result<T, RdbError> {
+pub(super) fn require_non_empty<T>(collection: T, len: usize) -> Result<T, RdbError> {
     if len == 0 { Err(RdbError::Empty) } else { Ok(collection) }
 }
 
 /// Rejects a duplicate element.
 #[inline]
-pub(super) fn fresh(is_new: bool) -> Result<(), RdbError> {
+pub(super) fn require_unique(is_new: bool) -> Result<(), RdbError> {
     if is_new { Ok(()) } else { Err(RdbError::Corrupt("collection with a repeated element")) }
 }
 
@@ -126,9 +126,9 @@ pub(super) fn groups<'a, const LEN: usize>(
     const ODD: RdbError = RdbError::Corrupt("number of elements");
     core::iter::from_fn(move || {
         let mut group = [Element::Integer(0); LEN];
-        for (nth, place) in group.iter_mut().enumerate() {
+        for (nth, slot) in group.iter_mut().enumerate() {
             match elements.next() {
-                Some(Ok(element)) => *place = element,
+                Some(Ok(element)) => *slot = element,
                 Some(Err(error)) => return Some(Err(error)),
                 None if nth == 0 => return None,
                 None => return Some(Err(ODD)),

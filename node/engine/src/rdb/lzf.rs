@@ -11,26 +11,26 @@ use alloc::vec::Vec;
 
 /// Maximum length of a literal run, and of a back-reference.
 const LITERAL_MAX: usize = 32;
-const REPEATED_MAX: usize = 264;
+const MATCH_MAX: usize = 264;
 /// The highest compression ratio: a repetition takes three bytes.
-pub(super) const RATIO_MAX: usize = REPEATED_MAX / 3;
+pub(super) const RATIO_MAX: usize = MATCH_MAX / 3;
 /// Maximum distance of a back-reference.
-const BACK_MAX: usize = 8192;
+const DISTANCE_MAX: usize = 8192;
 
 /// Decompresses `packed`. Returns `None` unless it is valid and yields exactly `expanded_len`
 /// bytes.
-pub(super) fn expand(packed: &[u8], whole: usize) -> Option<Vec<u8>> {
+pub(super) fn expand(packed: &[u8], expanded_len: usize) -> Option<Vec<u8>> {
     // Three input bytes yield at most 264, so never allocate more than that.
-    if whole > packed.len().checked_mul(RATIO_MAX)? {
+    if expanded_len > packed.len().checked_mul(RATIO_MAX)? {
         return None;
     }
-    let mut out = Vec::with_capacity(whole);
+    let mut out = Vec::with_capacity(expanded_len);
     let mut rest = packed;
     while let [control, tail @ ..] = rest {
         let control = usize::from(*control);
         if control < LITERAL_MAX {
             let (literal, tail) = tail.split_at_checked(control + 1)?;
-            if out.len() + literal.len() > whole {
+            if out.len() + literal.len() > expanded_len {
                 return None;
             }
             out.extend_from_slice(literal);
@@ -42,21 +42,21 @@ pub(super) fn expand(packed: &[u8], whole: usize) -> Option<Vec<u8>> {
                 _ => (0, tail),
             };
             let (low, tail) = tail.split_first()?;
-            let back = ((control & 31) << 8 | usize::from(*low)) + 1;
+            let distance = ((control & 31) << 8 | usize::from(*low)) + 1;
             let len = (control >> 5) + extra + 2;
-            if out.len() + len > whole {
+            if out.len() + len > expanded_len {
                 return None;
             }
-            repeat(&mut out, back, len)?;
+            repeat(&mut out, distance, len)?;
             rest = tail;
         }
     }
-    (out.len() == whole).then_some(out)
+    (out.len() == expanded_len).then_some(out)
 }
 
 /// Copies `len` bytes from `distance` bytes back. The source may overlap the output.
-fn repeat(out: &mut Vec<u8>, back: usize, len: usize) -> Option<()> {
-    let from = out.len().checked_sub(back)?;
+fn repeat(out: &mut Vec<u8>, distance: usize, len: usize) -> Option<()> {
+    let from = out.len().checked_sub(distance)?;
     let mut left = len;
     while left > 0 {
         // The data has period `distance`, so each round can copy everything written since `from`.
@@ -68,13 +68,13 @@ fn repeat(out: &mut Vec<u8>, back: usize, len: usize) -> Option<()> {
 }
 
 /// Base-2 logarithm of the size of the match table.
-const PLACES_BITS: u32 = 13;
+const TABLE_BITS: u32 = 13;
 
 /// A reusable LZF compressor.
 #[derive(Debug)]
 pub(crate) struct Compressor {
     /// Last position of each three-byte hash, counted across all inputs.
-    places: Box<[u32; 1 << PLACES_BITS]>,
+    positions: Box<[u32; 1 << TABLE_BITS]>,
     /// Position of the current input. Smaller table entries are from earlier inputs and are
     /// ignored.
     base: u32,
@@ -83,8 +83,8 @@ pub(crate) struct Compressor {
 
 impl Default for Compressor {
     fn default() -> Self {
-        let places = alloc::vec![0; 1 << PLACES_BITS].try_into().expect("the vector has the length of the array");
-        Compressor { places, base: 1, packed: Vec::new() }
+        let positions = alloc::vec![0; 1 << TABLE_BITS].try_into().expect("the vector has the length of the array");
+        Compressor { positions, base: 1, packed: Vec::new() }
     }
 }
 
@@ -92,7 +92,7 @@ impl Compressor {
     /// Compresses `text`, or returns `None` if that saves fewer than four bytes. The output does
     /// not depend on earlier inputs.
     pub(super) fn compress(&mut self, text: &[u8]) -> Option<&[u8]> {
-        let most = text.len().checked_sub(4)?;
+        let max_len = text.len().checked_sub(4)?;
         let len = u32::try_from(text.len()).ok().filter(|len| *len < 1 << 30)?;
         if self.base.checked_add(len).is_none() {
             *self = Compressor { packed: core::mem::take(&mut self.packed), ..Self::default() };
@@ -103,11 +103,11 @@ impl Compressor {
         let (mut at, mut written, mut misses) = (0, 0, 0);
         while let Some(four) = text.get(at..).and_then(<[u8]>::first_chunk::<4>) {
             let three = u32::from_le_bytes(*four) << 8;
-            let place =
-                &mut self.places[(three.wrapping_mul(0x9e37_79b1) >> (32 - PLACES_BITS)) as usize];
-            let before = core::mem::replace(place, base + at as u32).checked_sub(base);
+            let position =
+                &mut self.positions[(three.wrapping_mul(0x9e37_79b1) >> (32 - TABLE_BITS)) as usize];
+            let before = core::mem::replace(position, base + at as u32).checked_sub(base);
             let found = before.map(|before| before as usize).filter(|before| {
-                at - before <= BACK_MAX && text[*before..*before + 3] == four[..3]
+                at - before <= DISTANCE_MAX && text[*before..*before + 3] == four[..3]
             });
             let Some(before) = found else {
                 // Skip ahead faster in incompressible data.
@@ -116,20 +116,20 @@ impl Compressor {
                 continue;
             };
             misses = 0;
-            let repeated = common(&text[before..], &text[at..]).min(REPEATED_MAX);
+            let repeated = common_prefix_len(&text[before..], &text[at..]).min(MATCH_MAX);
             self.push_literal(&text[written..at]);
-            self.push_repetition(at - before, repeated);
-            if self.packed.len() > most {
+            self.push_match(at - before, repeated);
+            if self.packed.len() > max_len {
                 return None;
             }
             at += repeated;
             written = at;
         }
-        if self.packed.len() + (text.len() - written) > most {
+        if self.packed.len() + (text.len() - written) > max_len {
             return None;
         }
         self.push_literal(&text[written..]);
-        (self.packed.len() <= most).then_some(&self.packed)
+        (self.packed.len() <= max_len).then_some(&self.packed)
     }
 
     fn push_literal(&mut self, bytes: &[u8]) {
@@ -139,8 +139,8 @@ impl Compressor {
         }
     }
 
-    fn push_repetition(&mut self, back: usize, len: usize) {
-        let [.., high, low] = (back - 1).to_be_bytes();
+    fn push_match(&mut self, distance: usize, len: usize) {
+        let [.., high, low] = (distance - 1).to_be_bytes();
         match len - 2 {
             len @ 0..7 => self.packed.extend_from_slice(&[(len as u8) << 5 | high, low]),
             len => self.packed.extend_from_slice(&[7 << 5 | high, (len - 7) as u8, low]),
@@ -149,7 +149,7 @@ impl Compressor {
 }
 
 /// Returns the length of the common prefix.
-fn common(one: &[u8], other: &[u8]) -> usize {
+fn common_prefix_len(one: &[u8], other: &[u8]) -> usize {
     let (words, _) = other.as_chunks::<8>();
     for (nth, (a, b)) in one.as_chunks::<8>().0.iter().zip(words).enumerate() {
         let differing = u64::from_le_bytes(*a) ^ u64::from_le_bytes(*b);
@@ -176,8 +176,8 @@ mod tests {
     }
 
     #[test]
-    fn what_does_not_add_up_is_refused() {
-        for (packed, whole) in [
+    fn invalid_input_is_rejected() {
+        for (packed, expanded_len) in [
             (&[2, b'a'][..], 3),
             (&[0x20, 0], 3),
             (&[0, b'a', 0xe0], 3),
@@ -185,12 +185,12 @@ mod tests {
             (&[1, b'a', b'b'], 1),
             (&[], 1 << 40),
         ] {
-            assert_eq!(expand(packed, whole), None, "{packed:?}");
+            assert_eq!(expand(packed, expanded_len), None, "{packed:?}");
         }
     }
 
     #[test]
-    fn nothing_is_remembered_of_earlier_texts() {
+    fn output_is_independent_of_earlier_inputs() {
         let mut used = Compressor::default();
         let text = b"one text and one text and one text";
         let first = used.compress(text).expect("the text is compressible").to_vec();
@@ -202,7 +202,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn texts_come_back(
+        fn compression_round_trips(
             words in prop::collection::vec(prop::collection::vec(0..4_u8, 1..20), 1..8),
             order in prop::collection::vec(any::<prop::sample::Index>(), 0..3000),
             noise in prop::collection::vec(any::<u8>(), 0..300),

@@ -51,9 +51,9 @@ mod load;
 mod lzf;
 mod module;
 mod output;
-mod parts;
+mod chunks;
 #[allow(dead_code, reason = "reserved for the RDB file writer")]
-mod pieces;
+mod incremental;
 #[allow(dead_code, reason = "reserved for the RDB file reader")]
 mod record;
 mod save;
@@ -74,27 +74,27 @@ pub(crate) use input::Input;
 pub(crate) use load::{load_entry, load_value};
 pub(crate) use lzf::Compressor;
 pub use module::ModuleName;
-pub(crate) use output::{Dialect, Style, save_length, save_string};
-pub(crate) use parts::{
-    Parts, has_parts, load_bytes, load_first_part, load_next_part, type_of_part,
+pub(crate) use output::{Dialect, SaveOptions, save_length, save_string};
+pub(crate) use chunks::{
+    ChunkWriter, needs_chunks, load_string_chunk, load_first_chunk, load_next_chunk, chunk_type,
 };
-pub(crate) use pieces::{Pieces, is_big};
+pub(crate) use incremental::{IncrementalWriter, is_big};
 pub(crate) use record::{
-    AUXILIARY, DATABASE, END, EXPIRY_MS, FREQUENCY, Head, IDLE, NOT_EVICTED, Record, SIZES,
+    AUXILIARY, DATABASE, END, EXPIRY_MS, FREQUENCY, EntryMetadata, IDLE, NO_EVICT, Record, SIZES,
 };
 pub(crate) use save::{save_value, save_value_with, type_in, type_of};
 
 use alloc::vec::Vec;
 use core::fmt;
 
-use crate::keyspace::{Entry, Rebuild, ValueRef};
+use crate::keyspace::{Entry, ValueBuilder, ValueRef};
 
 /// The RDB version that introduced function libraries (Redis 7.0).
 const VERSION_OF_FUNCTIONS: u16 = 10;
 /// Opcode of a function library.
 pub(crate) const FUNCTION: u8 = 0xf5;
 /// Opcode of a function in Redis 7.0 release candidates, which has a different layout.
-pub(crate) const FUNCTION_BEFORE_RELEASE: u8 = 0xf6;
+pub(crate) const FUNCTION_PRE_GA: u8 = 0xf6;
 
 /// RDB value type bytes.
 pub(crate) mod kind {
@@ -103,11 +103,11 @@ pub(crate) mod kind {
     pub const LIST_ELEMENTS: u8 = 1;
     pub const SET: u8 = 2;
     /// Redis before 4.0: scores as text.
-    pub const SORTED_SET_PRINTED: u8 = 3;
+    pub const SORTED_SET_TEXT_SCORES: u8 = 3;
     pub const HASH: u8 = 4;
     pub const SORTED_SET: u8 = 5;
     /// Redis 4.0 release candidates.
-    pub const MODULE_EARLY: u8 = 6;
+    pub const MODULE_PRE_GA: u8 = 6;
     pub const MODULE: u8 = 7;
     /// Redis before 2.6.
     pub const HASH_ZIPMAP: u8 = 9;
@@ -119,30 +119,30 @@ pub(crate) mod kind {
     pub const HASH_ZIPLIST: u8 = 13;
     pub const LIST_ZIPLISTS: u8 = 14;
     /// Redis 5 and 6: without what follows the last id.
-    pub const STREAM_OF_5: u8 = 15;
+    pub const STREAM_5_0: u8 = 15;
     pub const HASH_LISTPACK: u8 = 16;
     pub const SORTED_SET_LISTPACK: u8 = 17;
     pub const LIST: u8 = 18;
     /// Redis 7.0: without consumers' active times.
-    pub const STREAM_OF_7_0: u8 = 19;
+    pub const STREAM_7_0: u8 = 19;
     /// Redis 7.2 and later, like the next.
     pub const SET_LISTPACK: u8 = 20;
     pub const STREAM: u8 = 21;
     /// Redis 7.4 release candidates: absolute expiration times.
-    pub const HASH_DEADLINES_EARLY: u8 = 22;
+    pub const HASH_TTL_PRE_GA: u8 = 22;
     /// Redis 7.4 release candidates: without the leading earliest expiration time.
-    pub const HASH_LISTPACK_DEADLINES_EARLY: u8 = 23;
-    pub const HASH_DEADLINES: u8 = 24;
-    pub const HASH_LISTPACK_DEADLINES: u8 = 25;
+    pub const HASH_LISTPACK_TTL_PRE_GA: u8 = 23;
+    pub const HASH_TTL: u8 = 24;
+    pub const HASH_LISTPACK_TTL: u8 = 25;
     /// Redis 8.6: with idempotent producer state.
-    pub const STREAM_OF_8_6: u8 = 26;
+    pub const STREAM_8_6: u8 = 26;
     /// Redis 8.8: with entries released by `XNACK`.
-    pub const STREAM_OF_8_8: u8 = 27;
+    pub const STREAM_8_8: u8 = 27;
     /// Redis 8.12, like the next.
-    pub const SET_LISTPACK_DEADLINES: u8 = 34;
-    pub const SET_DEADLINES: u8 = 35;
+    pub const SET_LISTPACK_TTL: u8 = 34;
+    pub const SET_TTL: u8 = 35;
     /// Valkey's type 22, remapped to avoid Redis's type 22. This number never appears in a file.
-    pub const HASH_OF_VALKEY: u8 = 128 + 22;
+    pub const VALKEY_HASH_TTL: u8 = 128 + 22;
 }
 
 /// Why RDB data could not be read.
@@ -189,7 +189,7 @@ impl core::error::Error for RdbError {}
 /// Builds a `DUMP` payload: type, value, version, checksum.
 pub(crate) fn dump(entry: &Entry) -> Vec<u8> {
     let kind = match (entry.value(), type_of(entry)) {
-        (ValueRef::Stream(stream), kind::STREAM_OF_7_0) if stream::has_active_times(stream) => {
+        (ValueRef::Stream(stream), kind::STREAM_7_0) if stream::has_active_times(stream) => {
             kind::STREAM
         }
         (_, kind) => kind,
@@ -197,19 +197,19 @@ pub(crate) fn dump(entry: &Entry) -> Vec<u8> {
     let mut out = Vec::new();
     out.push(kind);
     save::save_as(kind, entry, &mut output::Output::new(&mut out, None));
-    seal(&mut out, version_of(kind));
+    append_footer(&mut out, version_of(kind));
     out
 }
 
 /// Builds a `DUMP` payload that Redis 7.0 and later accept, omitting newer features. Hash field
 /// TTLs are appended to `field_ttls` instead.
-pub(crate) fn dump_for_all(entry: &Entry, deadlines: &mut Vec<(Vec<u8>, u64)>) -> Vec<u8> {
+pub(crate) fn dump_compatible(entry: &Entry, field_ttls: &mut Vec<(Vec<u8>, u64)>) -> Vec<u8> {
     let mut out = Vec::new();
     out.push(type_in(Dialect::Redis7, entry));
-    let deadlines = Some(deadlines);
-    let style = Style { dialect: Dialect::Redis7, compressor: None, deadlines };
+    let field_ttls = Some(field_ttls);
+    let style = SaveOptions { dialect: Dialect::Redis7, compressor: None, field_ttls };
     save_value_with(entry, style, &mut out);
-    seal(&mut out, version_of(kind::STREAM_OF_7_0));
+    append_footer(&mut out, version_of(kind::STREAM_7_0));
     out
 }
 
@@ -217,10 +217,10 @@ pub(crate) fn dump_for_all(entry: &Entry, deadlines: &mut Vec<(Vec<u8>, u64)>) -
 /// that can read the value accepts it.
 fn version_of(kind: u8) -> u16 {
     match kind {
-        kind::SET_DEADLINES => 17,
-        kind::STREAM_OF_8_8 => 14,
-        kind::STREAM_OF_8_6 => 13,
-        kind::HASH_DEADLINES | kind::HASH_LISTPACK_DEADLINES => 12,
+        kind::SET_TTL => 17,
+        kind::STREAM_8_8 => 14,
+        kind::STREAM_8_6 => 13,
+        kind::HASH_TTL | kind::HASH_LISTPACK_TTL => 12,
         kind::SET_LISTPACK | kind::STREAM => 11,
         _ => 10,
     }
@@ -233,12 +233,12 @@ pub(crate) fn dump_functions<'a>(sources: impl Iterator<Item = &'a [u8]>) -> Vec
         out.push(FUNCTION);
         save_string(source, &mut out);
     }
-    seal(&mut out, VERSION_OF_FUNCTIONS);
+    append_footer(&mut out, VERSION_OF_FUNCTIONS);
     out
 }
 
 /// Appends the version and checksum.
-pub(crate) fn seal(payload: &mut Vec<u8>, version: u16) {
+pub(crate) fn append_footer(payload: &mut Vec<u8>, version: u16) {
     payload.extend_from_slice(&version.to_le_bytes());
     let checksum = crc64(0, payload);
     payload.extend_from_slice(&checksum.to_le_bytes());
@@ -251,14 +251,14 @@ pub(crate) fn seal(payload: &mut Vec<u8>, version: u16) {
 /// for a malformed value.
 pub(crate) fn restore(
     payload: &[u8],
-    rebuild: &Rebuild,
+    builder: &ValueBuilder,
     limit: usize,
 ) -> Result<(Loaded, usize), RdbError> {
-    let (format, body) = opened(payload)?;
+    let (format, body) = parse_footer(payload)?;
     let mut input = Input::new(body);
     input.expansion_left = limit;
     let kind = format.kind(input.byte()?)?;
-    let loaded = load_value(kind, &mut input, rebuild)?;
+    let loaded = load_value(kind, &mut input, builder)?;
     let expanded = limit - input.expansion_left;
     if input.is_empty() { Ok((loaded, expanded)) } else { Err(RdbError::Corrupt("end of payload")) }
 }
@@ -267,12 +267,12 @@ pub(crate) fn restore(
 ///
 /// # Errors
 /// Returns [`RdbError::Version`] or [`RdbError::Checksum`] for an invalid footer.
-pub(crate) fn unsealed(payload: &[u8]) -> Result<&[u8], RdbError> {
-    opened(payload).map(|(_, body)| body)
+pub(crate) fn payload_body(payload: &[u8]) -> Result<&[u8], RdbError> {
+    parse_footer(payload).map(|(_, body)| body)
 }
 
 /// Verifies a payload's footer and returns its format and body.
-fn opened(payload: &[u8]) -> Result<(Format, &[u8]), RdbError> {
+fn parse_footer(payload: &[u8]) -> Result<(Format, &[u8]), RdbError> {
     let Some((signed, checksum)) = payload.split_last_chunk::<8>() else {
         return Err(RdbError::Checksum);
     };

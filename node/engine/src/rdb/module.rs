@@ -58,7 +58,7 @@ mod tests {
     use super::ModuleName;
 
     #[test]
-    fn names_are_packed_into_numbers() {
+    fn name_is_decoded_from_type_id() {
         // What Redis 8 writes before a value of RedisJSON.
         assert_eq!(format!("{}", ModuleName::of(0x45e2_5238_df91_2c03)), "ReJSON-RL");
     }

@@ -49,12 +49,12 @@ pub(crate) enum Dialect {
 
 /// Options for encoding values.
 #[derive(Debug, Default)]
-pub(crate) struct Style<'a> {
+pub(crate) struct SaveOptions<'a> {
     /// Compresses long strings if present.
     pub(crate) compressor: Option<&'a mut Compressor>,
     pub(crate) dialect: Dialect,
     /// Collects the field TTLs that the dialect omits.
-    pub(crate) deadlines: Option<&'a mut Vec<(Vec<u8>, u64)>>,
+    pub(crate) field_ttls: Option<&'a mut Vec<(Vec<u8>, u64)>>,
 }
 
 /// An RDB output buffer with its options.
@@ -63,23 +63,23 @@ pub(super) struct Output<'a> {
     pub(super) bytes: &'a mut Vec<u8>,
     compressor: Option<&'a mut Compressor>,
     pub(super) dialect: Dialect,
-    deadlines: Option<&'a mut Vec<(Vec<u8>, u64)>>,
+    field_ttls: Option<&'a mut Vec<(Vec<u8>, u64)>>,
 }
 
 impl<'a> Output<'a> {
     pub(super) fn new(bytes: &'a mut Vec<u8>, compressor: Option<&'a mut Compressor>) -> Self {
-        Self::styled(bytes, Style { compressor, ..Style::default() })
+        Self::with_options(bytes, SaveOptions { compressor, ..SaveOptions::default() })
     }
 
-    pub(super) fn styled(bytes: &'a mut Vec<u8>, style: Style<'a>) -> Self {
-        let Style { compressor, dialect, deadlines } = style;
-        Output { bytes, compressor, dialect, deadlines }
+    pub(super) fn with_options(bytes: &'a mut Vec<u8>, options: SaveOptions<'a>) -> Self {
+        let SaveOptions { compressor, dialect, field_ttls: deadlines } = options;
+        Output { bytes, compressor, dialect, field_ttls: deadlines }
     }
 
     /// Records a field TTL that the dialect omits.
-    pub(super) fn left_out(&mut self, field: Element<'_>, deadline_ms: Option<u64>) {
-        if let (Some(deadlines), Some(at_ms)) = (&mut self.deadlines, deadline_ms) {
-            deadlines.push((field.to_vec(), at_ms));
+    pub(super) fn record_omitted_ttl(&mut self, field: Element<'_>, deadline_ms: Option<u64>) {
+        if let (Some(field_ttls), Some(at_ms)) = (&mut self.field_ttls, deadline_ms) {
+            field_ttls.push((field.to_vec(), at_ms));
         }
     }
 
@@ -129,7 +129,7 @@ impl<'a> Output<'a> {
     }
 
     /// Appends a string whose contents `write` produces in place.
-    pub(super) fn written(&mut self, write: impl FnOnce(&mut Vec<u8>)) {
+    pub(super) fn string_with(&mut self, write: impl FnOnce(&mut Vec<u8>)) {
         let start = self.bytes.len();
         // Most lengths take two bytes.
         let text = start + 2;

@@ -22,13 +22,13 @@ use alloc::borrow::Cow;
 
 use super::input::Input;
 use super::module::{ModuleName, skip_values};
-use super::{FUNCTION, FUNCTION_BEFORE_RELEASE, Format, RdbError};
+use super::{FUNCTION, FUNCTION_PRE_GA, Format, RdbError};
 
-pub(crate) const NOT_EVICTED: u8 = 0xf1;
+pub(crate) const NO_EVICT: u8 = 0xf1;
 /// Redis: a hash template. Valkey: a command replicated during the load.
 const TEMPLATE: u8 = 0xf2;
 /// Redis: module key metadata. Valkey: slots that were being imported.
-const ATTACHED: u8 = 0xf3;
+const KEY_METADATA: u8 = 0xf3;
 const SLOT_SIZES: u8 = 0xf4;
 const MODULE_DATA: u8 = 0xf7;
 pub(crate) const IDLE: u8 = 0xf8;
@@ -59,14 +59,14 @@ pub(crate) enum Record<'a> {
     /// The same hint for one slot.
     SlotSizes { slot: u64, keys: u64, expiring: u64 },
     /// An entry. [`load_value`](super::load_value) reads its value, which is next.
-    Entry { head: Head, kind: u8, key: Cow<'a, [u8]> },
+    Entry { head: EntryMetadata, kind: u8, key: Cow<'a, [u8]> },
     /// The end of the file. A checksum may follow: see [`Format::has_checksum`].
     End,
 }
 
 /// The metadata records that precede an entry's key.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Head {
+pub(crate) struct EntryMetadata {
     /// Expiration time in milliseconds since the Unix epoch.
     pub expire_at_ms: Option<u64>,
     pub idle_seconds: Option<u64>,
@@ -90,21 +90,21 @@ impl<'a> Record<'a> {
     }
 
     fn parse(format: Format, input: &mut Input<'a>) -> Result<Self, RdbError> {
-        let mut head = Head::default();
+        let mut head = EntryMetadata::default();
         let mut opcode = input.byte()?;
         let mut alone = true;
-        while head.take(format, opcode, input)? {
+        while head.read_opcode(format, opcode, input)? {
             opcode = input.byte()?;
             alone = false;
         }
         Ok(match opcode {
-            ..NOT_EVICTED => {
+            ..NO_EVICT => {
                 Record::Entry { head, kind: format.kind(opcode)?, key: input.string()? }
             }
             _ if !alone => return Err(RdbError::Corrupt("order of records")),
             AUXILIARY => Record::Auxiliary { name: input.string()?, value: input.string()? },
             FUNCTION => Record::Function(input.string()?),
-            FUNCTION_BEFORE_RELEASE => {
+            FUNCTION_PRE_GA => {
                 return Err(RdbError::Unsupported("a function in the pre-release format of Redis 7.0"));
             }
             MODULE_DATA => {
@@ -128,19 +128,19 @@ impl<'a> Record<'a> {
                 Record::SlotSizes { slot, keys, expiring }
             }
             END => Record::End,
-            ATTACHED => return Err(RdbError::Unsupported("an unfinished slot import")),
+            KEY_METADATA => return Err(RdbError::Unsupported("an unfinished slot import")),
             TEMPLATE if format.is_valkey() => {
                 return Err(RdbError::Unsupported("a command replicated during the load"));
             }
             TEMPLATE => return Err(RdbError::Unsupported("a hash template")),
-            NOT_EVICTED.. => return Err(RdbError::UnknownType(opcode)),
+            NO_EVICT.. => return Err(RdbError::UnknownType(opcode)),
         })
     }
 }
 
-impl Head {
+impl EntryMetadata {
     /// Reads the operand of a metadata opcode. Returns false for any other opcode.
-    fn take(
+    fn read_opcode(
         &mut self,
         format: Format,
         opcode: u8,
@@ -154,8 +154,8 @@ impl Head {
             }
             IDLE => self.idle_seconds = Some(input.length()?),
             FREQUENCY => self.frequency = Some(input.byte()?),
-            ATTACHED if !format.is_valkey() => skip_attached(input)?,
-            NOT_EVICTED if !format.is_valkey() => self.blessed = true,
+            KEY_METADATA if !format.is_valkey() => skip_key_metadata(input)?,
+            NO_EVICT if !format.is_valkey() => self.blessed = true,
             _ => return Ok(false),
         }
         Ok(true)
@@ -167,7 +167,7 @@ fn expiry(at_ms: i64) -> Option<u64> {
     (at_ms != -1).then(|| at_ms.max(0) as u64)
 }
 
-fn skip_attached(input: &mut Input<'_>) -> Result<(), RdbError> {
+fn skip_key_metadata(input: &mut Input<'_>) -> Result<(), RdbError> {
     for _ in 0..input.count()? {
         let class = u32::from_le_bytes(input.array()?);
         skip_values(input)?;
@@ -195,12 +195,12 @@ mod tests {
     }
 
     fn entry(expire_at_ms: Option<u64>, kind: u8) -> Record<'static> {
-        let head = Head { expire_at_ms, ..Head::default() };
+        let head = EntryMetadata { expire_at_ms, ..EntryMetadata::default() };
         Record::Entry { head, kind, key: Cow::Borrowed(b"k") }
     }
 
     #[test]
-    fn every_record_of_a_file_is_read() {
+    fn parses_every_record_type() {
         let text = |text: &'static str| Cow::Borrowed(text.as_bytes());
         let table: &[(u16, &[u8], Record<'_>)] = &[
             (6, b"\x00\x01k", entry(None, 0)),
@@ -212,7 +212,7 @@ mod tests {
                 9,
                 b"\xf8\x41\x00\xf9\x07\x00\xc0\x05",
                 Record::Entry {
-                    head: Head { idle_seconds: Some(256), frequency: Some(7), ..Head::default() },
+                    head: EntryMetadata { idle_seconds: Some(256), frequency: Some(7), ..EntryMetadata::default() },
                     kind: 0,
                     key: text("5"),
                 },
@@ -222,13 +222,13 @@ mod tests {
                 17,
                 b"\xf1\x00\x01k",
                 Record::Entry {
-                    head: Head { blessed: true, ..Head::default() },
+                    head: EntryMetadata { blessed: true, ..EntryMetadata::default() },
                     kind: 0,
                     key: text("k"),
                 },
             ),
             (12, b"\x16\x01k", entry(None, 22)),
-            (80, b"\x16\x01k", entry(None, crate::rdb::kind::HASH_OF_VALKEY)),
+            (80, b"\x16\x01k", entry(None, crate::rdb::kind::VALKEY_HASH_TTL)),
             (7, b"\xfa\x01a\xc0\x09", Record::Auxiliary { name: text("a"), value: text("9") }),
             (10, b"\xf5\x03#!x", Record::Function(text("#!x"))),
             (6, b"\xfe\x0f", Record::Database(15)),
@@ -247,7 +247,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_taken_over_is_refused_by_its_name() {
+    fn unsupported_records_are_named_in_the_error() {
         let refused = |version, bytes: &'static [u8]| {
             Record::read(Format::of(version).expect("known"), &mut Input::new(bytes))
                 .expect_err("no such record")

@@ -2,7 +2,7 @@
 
 use alloc::vec::Vec;
 
-use super::output::{Dialect, Output, Style, save_length_wide, save_length_widest};
+use super::output::{Dialect, Output, SaveOptions, save_length_wide, save_length_widest};
 use super::{hash, kind, list, set, sorted_set, stream, timed_set};
 use crate::keyspace::{Entry, StringRef, ValueRef};
 
@@ -14,7 +14,7 @@ pub(crate) fn type_in(dialect: Dialect, entry: &Entry) -> u8 {
     match entry.value() {
         ValueRef::Set(_) if dialect == Dialect::Redis7 => kind::SET,
         ValueRef::Hash(hash) if dialect == Dialect::Redis7 => hash::untimed_type_of(hash),
-        ValueRef::Stream(_) if dialect == Dialect::Redis7 => kind::STREAM_OF_7_0,
+        ValueRef::Stream(_) if dialect == Dialect::Redis7 => kind::STREAM_7_0,
         _ => type_of(entry),
     }
 }
@@ -37,16 +37,16 @@ pub(crate) fn save_value(entry: &Entry, out: &mut Vec<u8>) {
 }
 
 /// Appends an entry's value with `options`, in the format of [`type_in`].
-pub(crate) fn save_value_with(entry: &Entry, style: Style<'_>, out: &mut Vec<u8>) {
-    let kind = type_in(style.dialect, entry);
-    save_as(kind, entry, &mut Output::styled(out, style));
+pub(crate) fn save_value_with(entry: &Entry, options: SaveOptions<'_>, out: &mut Vec<u8>) {
+    let kind = type_in(options.dialect, entry);
+    save_as(kind, entry, &mut Output::with_options(out, options));
 }
 
 pub(super) fn save_as(kind: u8, entry: &Entry, out: &mut Output<'_>) {
     match entry.value() {
         ValueRef::String(string) => save_string_value(string, entry.is_raw(), out),
         ValueRef::List(list) => list::save(list, out),
-        ValueRef::Set(set) if kind == kind::SET_DEADLINES => timed_set::save(set, out),
+        ValueRef::Set(set) if kind == kind::SET_TTL => timed_set::save(set, out),
         ValueRef::Set(set) => set::save(set, kind, out),
         ValueRef::Hash(hash) => hash::save(hash, out),
         ValueRef::SortedSet(set) => sorted_set::save(set, out),

@@ -1,11 +1,11 @@
 //! RDB encoding of sets.
 
-use super::distinct::Distinct;
-use super::input::{Form, Input};
-use super::load::{filled, fresh};
+use super::distinct::DuplicateFilter;
+use super::input::{LengthForm, Input};
+use super::load::{require_non_empty, require_unique};
 use super::output::{Output, save_length_wide, save_length_widest};
 use super::{RdbError, kind, listpack};
-use crate::keyspace::Rebuild;
+use crate::keyspace::ValueBuilder;
 use crate::types::{Element, Encoding, Set};
 
 /// Larger counts need the 32-bit form anyway, so it cannot mark the encoding.
@@ -14,7 +14,7 @@ const MARKED_MAX: usize = (1 << 14) - 1;
 /// The type byte of a set.
 pub(super) fn type_of(set: &Set) -> u8 {
     if set.is_timed() {
-        return kind::SET_DEADLINES;
+        return kind::SET_TTL;
     }
     let long = set.encoding() == Encoding::Listpack && set.len() > MARKED_MAX;
     if long { kind::SET_LISTPACK } else { kind::SET }
@@ -26,7 +26,7 @@ pub(super) fn save(set: &Set, kind: u8, out: &mut Output<'_>) {
         save_len(set, out);
         return set.iter().for_each(|member| out.element(member));
     }
-    out.written(|bytes| {
+    out.string_with(|bytes| {
         let mut listpack = listpack::Listpack::begin(bytes);
         set.iter().for_each(|member| listpack.push(member));
         listpack.finish();
@@ -46,30 +46,30 @@ pub(super) fn save_len(set: &Set, out: &mut Output<'_>) {
 ///
 /// # Errors
 /// Fails if the input is truncated or is not a valid, non-empty set.
-pub(super) fn load(kind: u8, input: &mut Input<'_>, rebuild: &Rebuild) -> Result<Set, RdbError> {
+pub(super) fn load(kind: u8, input: &mut Input<'_>, builder: &ValueBuilder) -> Result<Set, RdbError> {
     let set = match kind {
-        kind::SET => load_members(input, rebuild)?,
-        kind::SET_INTEGERS => load_integers(&input.string()?, rebuild)?,
-        _ => load_listpack(input, rebuild)?,
+        kind::SET => load_members(input, builder)?,
+        kind::SET_INTEGERS => load_integers(&input.string()?, builder)?,
+        _ => load_listpack(input, builder)?,
     };
     let len = set.len();
-    filled(set, len)
+    require_non_empty(set, len)
 }
 
-fn load_members(input: &mut Input<'_>, rebuild: &Rebuild) -> Result<Set, RdbError> {
+fn load_members(input: &mut Input<'_>, builder: &ValueBuilder) -> Result<Set, RdbError> {
     let (count, form) = input.count_with_form()?;
     let encoding = match form {
-        Form::Plain => Encoding::Hashtable,
-        Form::Wide => Encoding::Listpack,
-        Form::Widest => Encoding::Intset,
+        LengthForm::Plain => Encoding::Hashtable,
+        LengthForm::Wide => Encoding::Listpack,
+        LengthForm::Widest => Encoding::Intset,
     };
-    let mut set = rebuild.set(encoding);
+    let mut set = builder.set(encoding);
     let size = if encoding == Encoding::Listpack { size_of(count, input)? } else { 0 };
-    set.reserve(input.likely(count), size);
-    let mut distinct = Distinct::new(Some(count), rebuild);
+    set.reserve(input.capacity_hint(count), size);
+    let mut distinct = DuplicateFilter::new(Some(count), builder);
     for _ in 0..count {
         let text = input.text()?;
-        add(&mut set, text.element(), &mut distinct, rebuild)?;
+        add(&mut set, text.element(), &mut distinct, builder)?;
     }
     Ok(set)
 }
@@ -85,22 +85,22 @@ fn size_of(count: usize, input: &Input<'_>) -> Result<usize, RdbError> {
 pub(super) fn load_plain_members(
     set: &mut Set,
     input: &mut Input<'_>,
-    rebuild: &Rebuild,
+    builder: &ValueBuilder,
 ) -> Result<(), RdbError> {
     let count = input.count()?;
-    let mut distinct = Distinct::new(Some(count), rebuild);
-    (0..count).try_for_each(|_| add(set, input.text()?.element(), &mut distinct, rebuild))
+    let mut distinct = DuplicateFilter::new(Some(count), builder);
+    (0..count).try_for_each(|_| add(set, input.text()?.element(), &mut distinct, builder))
 }
 
-fn load_listpack(input: &mut Input<'_>, rebuild: &Rebuild) -> Result<Set, RdbError> {
+fn load_listpack(input: &mut Input<'_>, builder: &ValueBuilder) -> Result<Set, RdbError> {
     let text = input.text()?;
     // Earlier Quoris builds marked intsets this way.
-    let integers = text.form() == Form::Widest;
-    let mut set = rebuild.set(if integers { Encoding::Intset } else { Encoding::Listpack });
+    let integers = text.form() == LengthForm::Widest;
+    let mut set = builder.set(if integers { Encoding::Intset } else { Encoding::Listpack });
     let bytes = text.into_bytes();
     let members = listpack::Elements::new(&bytes)?;
-    let mut distinct = Distinct::new(members.len(), rebuild);
-    members.into_iter().try_for_each(|member| add(&mut set, member?, &mut distinct, rebuild))?;
+    let mut distinct = DuplicateFilter::new(members.len(), builder);
+    members.into_iter().try_for_each(|member| add(&mut set, member?, &mut distinct, builder))?;
     Ok(set)
 }
 
@@ -109,21 +109,21 @@ fn load_listpack(input: &mut Input<'_>, rebuild: &Rebuild) -> Result<Set, RdbErr
 fn add(
     set: &mut Set,
     member: Element<'_>,
-    distinct: &mut Distinct<'_>,
-    rebuild: &Rebuild,
+    distinct: &mut DuplicateFilter<'_>,
+    builder: &ValueBuilder,
 ) -> Result<(), RdbError> {
     let is_new = match set.encoding() {
-        Encoding::Listpack if distinct.is_new(member) => rebuild.append(set, member),
+        Encoding::Listpack if distinct.is_new(member) => builder.append(set, member),
         Encoding::Intset if matches!(member, Element::Bytes(_)) => {
             return Err(RdbError::Corrupt("set of integers"));
         }
-        _ => rebuild.add(set, member),
+        _ => builder.add(set, member),
     };
-    fresh(is_new)
+    require_unique(is_new)
 }
 
 /// Reads Redis's intset format: width, count, and the integers in ascending order.
-fn load_integers(bytes: &[u8], rebuild: &Rebuild) -> Result<Set, RdbError> {
+fn load_integers(bytes: &[u8], builder: &ValueBuilder) -> Result<Set, RdbError> {
     const BAD: RdbError = RdbError::Corrupt("set of integers");
     let Some(([a, b, c, d, count @ ..], integers)) = bytes.split_first_chunk::<8>() else {
         return Err(BAD);
@@ -133,7 +133,7 @@ fn load_integers(bytes: &[u8], rebuild: &Rebuild) -> Result<Set, RdbError> {
     if !matches!(width, 2 | 4 | 8) || count.checked_mul(width) != Some(integers.len()) {
         return Err(BAD);
     }
-    let mut set = rebuild.set(Encoding::Intset);
+    let mut set = builder.set(Encoding::Intset);
     let mut last = None;
     for digits in integers.chunks_exact(width) {
         let value = match *digits {
@@ -145,7 +145,7 @@ fn load_integers(bytes: &[u8], rebuild: &Rebuild) -> Result<Set, RdbError> {
             return Err(BAD);
         }
         last = Some(value);
-        rebuild.add(&mut set, Element::Integer(value));
+        builder.add(&mut set, Element::Integer(value));
     }
     Ok(set)
 }

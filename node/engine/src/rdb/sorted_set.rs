@@ -1,12 +1,12 @@
 //! RDB encoding of sorted sets.
 
-use super::distinct::Distinct;
+use super::distinct::DuplicateFilter;
 use super::input::Input;
 use super::listpack::{self, Listpack};
-use super::load::{DISORDERED_MAX, filled, fresh, groups};
+use super::load::{UNSORTED_LEN_MAX, require_non_empty, require_unique, groups};
 use super::output::Output;
 use super::{RdbError, kind, ziplist};
-use crate::keyspace::Rebuild;
+use crate::keyspace::ValueBuilder;
 use crate::types::{Element, SortedSet};
 
 const BAD_SCORE: RdbError = RdbError::Corrupt("score");
@@ -21,7 +21,7 @@ pub(super) fn type_of(set: &SortedSet) -> u8 {
 /// Appends a sorted set in the format of its type byte.
 pub(super) fn save(set: &SortedSet, out: &mut Output<'_>) {
     if set.is_compact() {
-        return out.written(|bytes| {
+        return out.string_with(|bytes| {
             let mut listpack = Listpack::begin(bytes);
             set.ascend(0, set.len(), |member, score| {
                 listpack.push_text(member);
@@ -57,51 +57,51 @@ fn push_score(score: f64, listpack: &mut Listpack<'_>) {
 pub(super) fn load(
     kind: u8,
     input: &mut Input<'_>,
-    rebuild: &Rebuild,
+    builder: &ValueBuilder,
 ) -> Result<SortedSet, RdbError> {
     let set = match kind {
         kind::SORTED_SET_LISTPACK => {
             let bytes = input.string()?;
             let elements = listpack::Elements::new(&bytes)?;
             let len = elements.len();
-            load_short(groups(elements), len, rebuild)?
+            load_compact(groups(elements), len, builder)?
         }
         kind::SORTED_SET_ZIPLIST => {
             let bytes = input.string()?;
             let elements = ziplist::Elements::new(&bytes)?;
             let len = elements.len();
-            load_short(groups(elements), len, rebuild)?
+            load_compact(groups(elements), len, builder)?
         }
-        _ => load_big(kind, input, rebuild)?,
+        _ => load_big(kind, input, builder)?,
     };
     let len = set.len();
-    filled(set, len)
+    require_non_empty(set, len)
 }
 
-fn load_short<'a>(
+fn load_compact<'a>(
     pairs: impl Iterator<Item = Result<[Element<'a>; 2], RdbError>> + Clone,
     len: Option<usize>,
-    rebuild: &Rebuild,
+    builder: &ValueBuilder,
 ) -> Result<SortedSet, RdbError> {
     let mut set = SortedSet::default();
     let sizes = pairs.clone().map_while(Result::ok).map(|[member, _]| member.len());
     let (members, bytes) = sizes.fold((0, 0), |(count, bytes), size| (count + 1, bytes + size));
     set.reserve(members, bytes);
-    let mut distinct = Distinct::new(len.map(|len| len / 2), rebuild);
+    let mut distinct = DuplicateFilter::new(len.map(|len| len / 2), builder);
     let mut last: Option<(f64, Element<'_>)> = None;
     for pair in pairs {
         let [member, score] = pair?;
         let score = score_of(score)?;
         let is_new = distinct.is_new(member);
-        fresh(member.with_bytes(|bytes| {
+        require_unique(member.with_bytes(|bytes| {
             if is_new && last.is_none_or(|last| precedes(last, (score, member))) {
                 last = Some((score, member));
-                return Ok(rebuild.rank_last(&mut set, bytes, score));
+                return Ok(builder.append_scored(&mut set, bytes, score));
             }
-            if set.len() > DISORDERED_MAX {
+            if set.len() > UNSORTED_LEN_MAX {
                 return Err(RdbError::Corrupt("order of a sorted set"));
             }
-            Ok(rebuild.rank(&mut set, true, bytes, score))
+            Ok(builder.insert_scored(&mut set, true, bytes, score))
         })?)?;
     }
     Ok(set)
@@ -126,9 +126,9 @@ fn parse_score(text: &[u8]) -> Result<f64, RdbError> {
     score.filter(|score| !score.is_nan()).ok_or(BAD_SCORE)
 }
 
-fn load_big(kind: u8, input: &mut Input<'_>, rebuild: &Rebuild) -> Result<SortedSet, RdbError> {
+fn load_big(kind: u8, input: &mut Input<'_>, builder: &ValueBuilder) -> Result<SortedSet, RdbError> {
     let (mut set, count) = (SortedSet::default(), input.count()?);
-    load_members(kind, count, &mut set, input, rebuild)?;
+    load_members(kind, count, &mut set, input, builder)?;
     Ok(set)
 }
 
@@ -138,25 +138,25 @@ pub(super) fn load_members(
     count: usize,
     set: &mut SortedSet,
     input: &mut Input<'_>,
-    rebuild: &Rebuild,
+    builder: &ValueBuilder,
 ) -> Result<(), RdbError> {
     for _ in 0..count {
         let member = input.string()?;
         let score = if kind == kind::SORTED_SET {
             f64::from_le_bytes(input.array()?)
         } else {
-            printed_score(input)?
+            text_score(input)?
         };
         if score.is_nan() {
             return Err(BAD_SCORE);
         }
-        fresh(rebuild.rank(set, false, &member, score))?;
+        require_unique(builder.insert_scored(set, false, &member, score))?;
     }
     Ok(())
 }
 
 /// Reads a score in the pre-4.0 format: a length byte and text, or a tag for NaN or an infinity.
-fn printed_score(input: &mut Input<'_>) -> Result<f64, RdbError> {
+fn text_score(input: &mut Input<'_>) -> Result<f64, RdbError> {
     match input.byte()? {
         253 => Ok(f64::NAN),
         254 => Ok(f64::INFINITY),

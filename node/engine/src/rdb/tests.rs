@@ -12,8 +12,8 @@ use crate::keyspace::{Content, KeyHasher, StringRef, StringValue, Value};
 use crate::types::stream::StreamId;
 use crate::types::{Element, Encoding, SortedSet};
 
-fn rebuild() -> Rebuild {
-    Rebuild::new(&KeyHasher::new([3; 16]))
+fn rebuild() -> ValueBuilder {
+    ValueBuilder::new(&KeyHasher::new([3; 16]))
 }
 
 fn entry(value: Value) -> Entry {
@@ -21,28 +21,28 @@ fn entry(value: Value) -> Entry {
 }
 
 /// Dumps, restores and dumps again: everything that a dump holds has to survive.
-fn there_and_back(entry: &Entry) -> Entry {
+fn round_trip(entry: &Entry) -> Entry {
     let payload = dump(entry);
     let (loaded, _) = restore(&payload, &rebuild(), usize::MAX).expect("our own payload");
     let mut back = Entry::new(b"k", Content::Owned(loaded.value), None);
     back.set_raw(loaded.raw);
     assert_eq!(dump(&back), payload);
     let mut compressed = Vec::new();
-    let style = Style { compressor: Some(&mut Compressor::default()), ..Style::default() };
+    let style = SaveOptions { compressor: Some(&mut Compressor::default()), ..SaveOptions::default() };
     save_value_with(entry, style, &mut compressed);
     let mut input = Input::new(&compressed);
     let kind = type_of(entry);
     let again = load_entry(b"k", None, kind, &mut input, &rebuild()).expect("our own value");
     assert_eq!((dump(&again), input.len()), (payload, 0));
     if compressed.len() < 1000 {
-        assert_cut_off(kind, &compressed);
+        assert_prefixes_truncated(kind, &compressed);
     }
     assert_eq!(back.encoding(), entry.encoding());
     back
 }
 
 #[test]
-fn strings_come_back_in_their_form() {
+fn strings_keep_their_encoding() {
     let long = vec![b'x'; 20_000];
     for text in [&b""[..], b"a", b"007", b"12", b"-129", b"70000", b"9999999999", &long] {
         let plain = Entry::new(b"k", Content::String(StringRef::of(text)), None);
@@ -50,21 +50,21 @@ fn strings_come_back_in_their_form() {
         let mut raw = Entry::new(b"k", Content::String(StringRef::Bytes(text)), None);
         raw.set_raw(true);
         for original in [plain, kept, raw] {
-            let back = there_and_back(&original);
+            let back = round_trip(&original);
             assert_eq!(format!("{:?}", back.value()), format!("{:?}", original.value()));
         }
     }
 }
 
 #[test]
-fn collections_come_back_in_their_order_and_form() {
+fn collections_keep_their_order_and_encoding() {
     let rebuild = rebuild();
     let texts = [&b"zebra"[..], b"1", b"-5000", b"", b"70000", b"9223372036854775807", b"ant"];
     for encoding in [Encoding::Listpack, Encoding::Quicklist] {
         for count in [1, texts.len(), 5000] {
             let mut list = rebuild.list(encoding);
             (0..count).for_each(|n| rebuild.push(&mut list, texts[n % texts.len()]));
-            let back = there_and_back(&entry(Value::List(Box::new(list))));
+            let back = round_trip(&entry(Value::List(Box::new(list))));
             let crate::keyspace::ValueRef::List(list) = back.value() else { panic!("a list") };
             let found = list.iter().map(Element::to_vec).collect::<Vec<_>>();
             let expected = (0..count).map(|n| texts[n % texts.len()].to_vec());
@@ -76,7 +76,7 @@ fn collections_come_back_in_their_order_and_form() {
         for member in [b"30".as_slice(), b"-1", b"70000", b"2"] {
             rebuild.add(&mut set, Element::of(member));
         }
-        let back = there_and_back(&entry(Value::Set(Box::new(set))));
+        let back = round_trip(&entry(Value::Set(Box::new(set))));
         let crate::keyspace::ValueRef::Set(set) = back.value() else { panic!("a set") };
         let found = set.iter().map(Element::to_vec).collect::<Vec<_>>();
         assert_eq!(found, [b"30".as_slice(), b"-1", b"70000", b"2"]);
@@ -85,9 +85,9 @@ fn collections_come_back_in_their_order_and_form() {
         let mut set = rebuild.set(Encoding::Listpack);
         for (at, member) in texts.iter().enumerate() {
             rebuild.add(&mut set, Element::of(member));
-            rebuild.let_expire(&mut set, member, deadlines[at % 3]);
+            rebuild.set_member_expiry(&mut set, member, deadlines[at % 3]);
         }
-        let back = there_and_back(&entry(Value::Set(Box::new(set.clone()))));
+        let back = round_trip(&entry(Value::Set(Box::new(set.clone()))));
         let crate::keyspace::ValueRef::Set(back) = back.value() else { panic!("a set") };
         assert!(back.records().eq(set.records()));
     }
@@ -96,7 +96,7 @@ fn collections_come_back_in_their_order_and_form() {
         for field in texts {
             rebuild.set_field(&mut hash, field, b"value", None);
         }
-        there_and_back(&entry(Value::Hash(Box::new(hash))));
+        round_trip(&entry(Value::Hash(Box::new(hash))));
     }
     for encoding in [Encoding::TimedListpack, Encoding::Hashtable] {
         for deadlines in [[Some(5), None, Some(3)], [None, Some(1 << 45), Some(2)], [None; 3]] {
@@ -104,16 +104,16 @@ fn collections_come_back_in_their_order_and_form() {
             for (at, field) in texts.iter().enumerate() {
                 rebuild.set_field(&mut hash, field, b"value", deadlines[at % 3]);
             }
-            there_and_back(&entry(Value::Hash(Box::new(hash))));
+            round_trip(&entry(Value::Hash(Box::new(hash))));
         }
     }
     for compact in [true, false] {
         let mut set = SortedSet::default();
         let scores = [f64::NEG_INFINITY, -1.5, -0.0, 0.1, 3.0, 1e300, f64::INFINITY];
         for (member, score) in texts.iter().zip(scores) {
-            rebuild.rank(&mut set, compact, member, score);
+            rebuild.insert_scored(&mut set, compact, member, score);
         }
-        there_and_back(&entry(Value::SortedSet(Box::new(set))));
+        round_trip(&entry(Value::SortedSet(Box::new(set))));
     }
 }
 
@@ -156,7 +156,7 @@ fn show(value: &Value) -> String {
 
 /// The payloads are `DUMP` replies from Redis 7.0.15.
 #[test]
-fn payloads_of_a_real_server_are_read() {
+fn loads_payloads_from_redis() {
     let table: &[(&[u8], &str)] = &[
         (b"\x00\xc190\x0a\x00\x9d\x94\xea'\x93\xfc\x08\xb9", "string: 12345"),
         (b"\x00\xc3\x0a<\x02aba\xe0.\x01\x01ab\x0a\x00\xbb\x16\xd3\xeb\xaeo\xc5t", "string: abababababababababababababababababababababababababababababab"),
@@ -177,7 +177,7 @@ fn payloads_of_a_real_server_are_read() {
 
 /// Covers the formats of other Redis versions and of Valkey.
 #[test]
-fn every_form_of_a_value_is_read() {
+fn loads_every_value_format() {
     let table: &[(u8, &[u8], &str)] = &[
         (1, b"\x03\x03one\xc0\x02\x05three", "list listpack: one 2 three"),
         (10, b"\x19\x19\0\0\0\x11\0\0\0\x03\0\0\x03one\x05\xf3\x02\x05three\xff", "list listpack: one 2 three"),
@@ -193,18 +193,18 @@ fn every_form_of_a_value_is_read() {
         (22, b"\x02\x00\x01f\x01v\x81\0\0\x01\x8b\xcf\xe5\x68\0\x01g\x01w", "hash hashtable: f v g w until 1700000000000"),
         (23, b"\x12\x12\0\0\0\x03\0\x81f\x02\x81v\x02\xf2\x00\x00\x01\x04\xff", "hash listpackex: f v until 65536"),
         (24, b"\0\x68\xe5\xcf\x8b\x01\0\0\x02\x01\x01f\x01v\x00\x01g\x01w", "hash hashtable: f v until 1700000000000 g w"),
-        (kind::HASH_OF_VALKEY, b"\x02\x01f\x01v\0\x68\xe5\xcf\x8b\x01\0\0\x01g\x01w\xff\xff\xff\xff\xff\xff\xff\xff", "hash hashtable: f v until 1700000000000 g w"),
+        (kind::VALKEY_HASH_TTL, b"\x02\x01f\x01v\0\x68\xe5\xcf\x8b\x01\0\0\x01g\x01w\xff\xff\xff\xff\xff\xff\xff\xff", "hash hashtable: f v until 1700000000000 g w"),
     ];
     for (kind, bytes, expected) in table {
         let mut input = Input::new(bytes);
         let loaded = load_value(*kind, &mut input, &rebuild()).expect(expected);
         assert_eq!((&*show(&loaded.value), input.len()), (*expected, 0), "type {kind}");
-        assert_cut_off(*kind, bytes);
+        assert_prefixes_truncated(*kind, bytes);
     }
 }
 
 /// Asserts that every proper prefix is reported as truncated, not as corrupt.
-fn assert_cut_off(kind: u8, bytes: &[u8]) {
+fn assert_prefixes_truncated(kind: u8, bytes: &[u8]) {
     for len in 0..bytes.len() {
         let loaded = load_value(kind, &mut Input::new(&bytes[..len]), &rebuild());
         assert_eq!(loaded.err(), Some(RdbError::Truncated), "type {kind} cut at {len}");
@@ -212,7 +212,7 @@ fn assert_cut_off(kind: u8, bytes: &[u8]) {
 }
 
 #[test]
-fn what_is_damaged_is_told_from_what_is_cut_off() {
+fn corruption_is_not_reported_as_truncation() {
     let module = ModuleName::of(0x45e2_5238_df91_2c03);
     let table: &[(u8, &[u8], RdbError)] = &[
         (0, b"\xc3\x02\x05\x01ab", RdbError::Corrupt("compression")),
@@ -239,7 +239,7 @@ fn what_is_damaged_is_told_from_what_is_cut_off() {
 }
 
 #[test]
-fn many_elements_in_a_short_form_take_no_time_squared() {
+fn large_compact_collections_load_in_linear_time() {
     const MANY: usize = 50_000;
     let rebuild = rebuild();
     let mut hash = rebuild.hash(Encoding::Listpack);
@@ -247,15 +247,15 @@ fn many_elements_in_a_short_form_take_no_time_squared() {
     for n in 0..MANY {
         let name = format!("{n:08}");
         hash.append(Element::Bytes(name.as_bytes()), Element::Integer(1), None);
-        rebuild.rank_last(&mut sorted, name.as_bytes(), 0.0);
+        rebuild.append_scored(&mut sorted, name.as_bytes(), 0.0);
     }
-    there_and_back(&entry(Value::Hash(Box::new(hash))));
-    there_and_back(&entry(Value::SortedSet(Box::new(sorted))));
+    round_trip(&entry(Value::Hash(Box::new(hash))));
+    round_trip(&entry(Value::SortedSet(Box::new(sorted))));
 }
 
 proptest! {
     #[test]
-    fn junk_is_refused_without_a_panic(
+    fn random_bytes_do_not_panic(
         kind in prop_oneof![0..26_u8, any::<u8>()],
         bytes in proptest::collection::vec(any::<u8>(), 0..200),
     ) {
@@ -266,7 +266,7 @@ proptest! {
     }
 
     #[test]
-    fn a_flipped_bit_is_noticed(at in 0..60_usize, bit in 0..8_u8) {
+    fn bit_flip_is_detected(at in 0..60_usize, bit in 0..8_u8) {
         let value = Value::String(StringValue::Bytes(vec![b'v'; 60]));
         let mut payload = dump(&entry(value));
         payload[at] ^= 1 << bit;
@@ -274,7 +274,7 @@ proptest! {
     }
 
     #[test]
-    fn a_damaged_value_under_a_right_checksum_is_no_panic(
+    fn corrupt_value_does_not_panic(
         at in 0..200_usize,
         byte in any::<u8>(),
         compact in any::<bool>(),

@@ -2,12 +2,12 @@
 
 use core::ops::Range;
 
-use super::hash::{BAD_DEADLINE, deadline};
+use super::hash::{BAD_EXPIRY, parse_expiry};
 use super::input::Input;
-use super::load::{filled, fresh, groups};
+use super::load::{require_non_empty, require_unique, groups};
 use super::output::Output;
 use super::{RdbError, kind, listpack};
-use crate::keyspace::Rebuild;
+use crate::keyspace::ValueBuilder;
 use crate::types::{Element, Encoding, Set};
 
 pub(super) fn save(set: &Set, out: &mut Output<'_>) {
@@ -22,9 +22,9 @@ pub(super) fn save_head(set: &Set, out: &mut Output<'_>) {
 }
 
 /// Appends a range of members. Each is preceded by `expiration - earliest + 1`, or 0 for no TTL.
-pub(super) fn save_members(set: &Set, places: Range<usize>, out: &mut Output<'_>) {
+pub(super) fn save_members(set: &Set, indexes: Range<usize>, out: &mut Output<'_>) {
     let earliest_ms = set.earliest_ms().unwrap_or(0);
-    for at in places {
+    for at in indexes {
         let (member, deadline_ms) = set.record(at);
         out.length(deadline_ms.map_or(0, |at_ms| at_ms - earliest_ms + 1));
         out.element(member);
@@ -35,39 +35,39 @@ pub(super) fn save_members(set: &Set, places: Range<usize>, out: &mut Output<'_>
 ///
 /// # Errors
 /// Fails if the input is truncated or is not a valid, non-empty set.
-pub(super) fn load(kind: u8, input: &mut Input<'_>, rebuild: &Rebuild) -> Result<Set, RdbError> {
-    let is_packed = kind == kind::SET_LISTPACK_DEADLINES;
+pub(super) fn load(kind: u8, input: &mut Input<'_>, builder: &ValueBuilder) -> Result<Set, RdbError> {
+    let is_packed = kind == kind::SET_LISTPACK_TTL;
     let encoding = if is_packed { Encoding::Listpack } else { Encoding::Hashtable };
-    let mut set = rebuild.set(encoding);
+    let mut set = builder.set(encoding);
     if is_packed {
         input.array::<8>()?;
         let bytes = input.string()?;
         for record in groups(listpack::Elements::new(&bytes)?) {
             let [member, at_ms] = record?;
-            let Element::Integer(at_ms) = at_ms else { return Err(BAD_DEADLINE) };
-            let at_ms = u64::try_from(at_ms).map_err(|_| BAD_DEADLINE)?;
-            add(&mut set, member, deadline(at_ms)?, rebuild)?;
+            let Element::Integer(at_ms) = at_ms else { return Err(BAD_EXPIRY) };
+            let at_ms = u64::try_from(at_ms).map_err(|_| BAD_EXPIRY)?;
+            add(&mut set, member, parse_expiry(at_ms)?, builder)?;
         }
     } else {
-        load_members(&mut set, input, rebuild)?;
+        load_members(&mut set, input, builder)?;
     }
     let len = set.len();
-    filled(set, len)
+    require_non_empty(set, len)
 }
 
 /// Reads the earliest expiration time, the member count and the members into `set`.
 pub(super) fn load_members(
     set: &mut Set,
     input: &mut Input<'_>,
-    rebuild: &Rebuild,
+    builder: &ValueBuilder,
 ) -> Result<(), RdbError> {
     let earliest_ms = u64::from_le_bytes(input.array()?);
     for _ in 0..input.count()? {
         let mut at_ms = None;
-        if let Some(later) = input.length()?.checked_sub(1) {
-            at_ms = deadline(earliest_ms.checked_add(later).ok_or(BAD_DEADLINE)?)?;
+        if let Some(delta) = input.length()?.checked_sub(1) {
+            at_ms = parse_expiry(earliest_ms.checked_add(delta).ok_or(BAD_EXPIRY)?)?;
         }
-        add(set, input.text()?.element(), at_ms, rebuild)?;
+        add(set, input.text()?.element(), at_ms, builder)?;
     }
     Ok(())
 }
@@ -76,11 +76,11 @@ fn add(
     set: &mut Set,
     member: Element<'_>,
     at_ms: Option<u64>,
-    rebuild: &Rebuild,
+    builder: &ValueBuilder,
 ) -> Result<(), RdbError> {
-    fresh(rebuild.add(set, member))?;
+    require_unique(builder.add(set, member))?;
     if at_ms.is_some() {
-        member.with_bytes(|member| rebuild.let_expire(set, member, at_ms));
+        member.with_bytes(|member| builder.set_member_expiry(set, member, at_ms));
     }
     Ok(())
 }

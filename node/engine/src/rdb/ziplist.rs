@@ -125,7 +125,7 @@ mod tests {
         \x06\xe0\0\0\0\0\x01\0\0\0\x0a\x40\x02ab\xfe\x05\0\0\0\x80\0\0\0\x00\xff";
 
     #[test]
-    fn elements_of_every_kind() {
+    fn decodes_every_element_encoding() {
         let found = read(GOOD).expect("a ziplist");
         let integers = [0, 12, -1, 256, -(1 << 23), 1 << 24, 1 << 32].map(Element::Integer);
         let mut expected = Vec::from([Element::Bytes(b"hello")]);
@@ -135,7 +135,7 @@ mod tests {
     }
 
     #[test]
-    fn every_contradiction_is_refused() {
+    fn malformed_ziplists_are_rejected() {
         for at in 0..GOOD.len() {
             assert_eq!(read(&GOOD[..at]), Err(BAD), "cut at {at}");
         }

@@ -81,7 +81,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pairs_and_their_unused_bytes() {
+    fn decodes_pairs_and_skips_padding() {
         let good = b"\x02\x03foo\x03\x02barxx\xfe\x02\0\0\0hi\x02\x0012\xff";
         let read = |bytes: &'static [u8]| Pairs::new(bytes)?.collect::<Result<Vec<_>, _>>();
         let bytes = Element::Bytes;

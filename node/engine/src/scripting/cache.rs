@@ -15,12 +15,12 @@ const EVALUATED_MAX: usize = 500;
 
 /// The keys are SHA-1 digests, which need no further hashing and are expensive to make collide. The
 /// map iterates in insertion order regardless of the hasher.
-type Names = core::hash::BuildHasherDefault<AsIs>;
+type ShaBuildHasher = core::hash::BuildHasherDefault<IdentityHasher>;
 
 #[derive(Default)]
-struct AsIs(u64);
+struct IdentityHasher(u64);
 
-impl core::hash::Hasher for AsIs {
+impl core::hash::Hasher for IdentityHasher {
     fn finish(&self) -> u64 {
         self.0
     }
@@ -35,7 +35,7 @@ impl core::hash::Hasher for AsIs {
 }
 
 #[derive(Clone, Debug)]
-pub(crate) struct Cached {
+pub(crate) struct CachedScript {
     pub script: Rc<Script>,
     /// Sequence number of the last use, or 0 if added by `SCRIPT LOAD` and never evicted.
     pub used: u64,
@@ -43,19 +43,19 @@ pub(crate) struct Cached {
 
 /// Scripts by SHA-1, in insertion order.
 #[derive(Debug, Default)]
-pub(crate) struct Cache {
-    scripts: IndexMap<Sha, Cached, Names>,
+pub(crate) struct ScriptCache {
+    scripts: IndexMap<Sha, CachedScript, ShaBuildHasher>,
     evaluated: usize,
     /// The last sequence number assigned.
     uses: u64,
     /// Whether a `no-writes` script was ever added.
-    knows_readers: bool,
+    may_have_read_only: bool,
 }
 
-impl Cache {
+impl ScriptCache {
     /// Returns whether the cache may contain a `no-writes` script.
-    pub(crate) fn knows_readers(&self) -> bool {
-        self.knows_readers
+    pub(crate) fn may_have_read_only(&self) -> bool {
+        self.may_have_read_only
     }
 
     /// Looks up a script without updating its recency.
@@ -69,7 +69,7 @@ impl Cache {
     }
 
     /// Looks up a script and marks it as recently used.
-    pub(crate) fn used(&mut self, sha: &Sha) -> Option<Rc<Script>> {
+    pub(crate) fn touch(&mut self, sha: &Sha) -> Option<Rc<Script>> {
         let cached = self.scripts.get_mut(sha)?;
         if cached.used > 0 {
             self.uses += 1;
@@ -81,14 +81,14 @@ impl Cache {
     /// Adds a script that is never evicted.
     pub(crate) fn load(&mut self, script: Rc<Script>) {
         let sha = script.sha;
-        self.knows_readers |= script.flags.has(ScriptFlags::NO_WRITES);
-        if let Some(before) = self.scripts.insert(sha, Cached { script, used: 0 }) {
+        self.may_have_read_only |= script.flags.has(ScriptFlags::NO_WRITES);
+        if let Some(before) = self.scripts.insert(sha, CachedScript { script, used: 0 }) {
             self.evaluated -= usize::from(before.used > 0);
         }
     }
 
     /// Adds a new `EVAL` script, evicting the least recently used one if there are too many.
-    pub(crate) fn evaluate(&mut self, script: Rc<Script>) {
+    pub(crate) fn insert_evaluated(&mut self, script: Rc<Script>) {
         self.uses += 1;
         self.restore(script, self.uses);
         if self.evaluated > EVALUATED_MAX {
@@ -102,13 +102,13 @@ impl Cache {
     /// Adds a script from a snapshot.
     pub(crate) fn restore(&mut self, script: Rc<Script>, used: u64) {
         self.uses = self.uses.max(used);
-        self.knows_readers |= script.flags.has(ScriptFlags::NO_WRITES);
+        self.may_have_read_only |= script.flags.has(ScriptFlags::NO_WRITES);
         self.evaluated += usize::from(used > 0);
-        self.scripts.insert(script.sha, Cached { script, used });
+        self.scripts.insert(script.sha, CachedScript { script, used });
     }
 
     /// All scripts, in order.
-    pub(crate) fn iter(&self) -> impl ExactSizeIterator<Item = &Cached> {
+    pub(crate) fn iter(&self) -> impl ExactSizeIterator<Item = &CachedScript> {
         self.scripts.values()
     }
 }
@@ -118,7 +118,7 @@ mod tests {
     use alloc::format;
     use alloc::rc::Rc;
 
-    use super::{Cache, EVALUATED_MAX};
+    use super::{ScriptCache, EVALUATED_MAX};
     use crate::scripting::Script;
 
     fn script(number: usize) -> Rc<Script> {
@@ -126,20 +126,20 @@ mod tests {
     }
 
     #[test]
-    fn only_those_used_last_are_kept_of_what_was_not_loaded() {
-        let mut cache = Cache::default();
+    fn evicts_least_recently_used_eval_script() {
+        let mut cache = ScriptCache::default();
         cache.load(script(0));
         for number in 1..=EVALUATED_MAX {
-            cache.evaluate(script(number));
+            cache.insert_evaluated(script(number));
         }
-        assert!(cache.used(&script(1).sha).is_some());
-        cache.evaluate(script(1000));
+        assert!(cache.touch(&script(1).sha).is_some());
+        cache.insert_evaluated(script(1000));
         assert!(cache.get(&script(2).sha).is_none(), "the least recently used script is evicted");
         for kept in [0, 1, 3, 1000] {
             assert!(cache.get(&script(kept).sha).is_some(), "{kept}");
         }
         cache.load(script(3));
-        cache.evaluate(script(1001));
+        cache.insert_evaluated(script(1001));
         assert_eq!(cache.iter().len(), EVALUATED_MAX + 2, "a loaded script does not count toward the limit");
     }
 }

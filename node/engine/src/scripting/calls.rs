@@ -7,12 +7,12 @@ use core::cell::{Cell, RefCell};
 
 use quoris_resp::{Protocol, Writer};
 
-use super::here::{self, Here};
-use super::rules::refusals::NOT_ALLOWED;
-use super::rules::{self, ASKS_NODE, FOLLOWER, NO_WRITES, Slots};
-use super::{Attendant, Caller, Calls, Parameters, ReadsBecause, ScriptFlags, Scripting};
+use super::emulated::{self, EmulatedCommand};
+use super::rules::rejections::NOT_ALLOWED;
+use super::rules::{self, NODE_LOCAL_COMMAND, FOLLOWER, NO_WRITES, SlotRestriction};
+use super::{ScriptHooks, Caller, ScriptContext, Parameters, ReadOnlyReason, ScriptFlags, Scripting};
 use crate::command::{Args, Command, CommandTable, Run};
-use crate::context::{Lookups, ReadCx, WriteCx};
+use crate::context::{LookupStats, ReadCx, WriteCx};
 use crate::effects::Effect;
 use crate::error::{CommandError, OUT_OF_MEMORY, Result};
 use crate::keyspace::Keyspace;
@@ -25,44 +25,44 @@ const REPLY_TOO_LARGE: CommandError =
     CommandError::fixed("OOM The command ran, but its reply exceeds the script's memory limit");
 
 /// The [`ScriptContext`] of a script that runs on backend `W`.
-pub(crate) struct Calling<W> {
-    world: W,
+pub(crate) struct Dispatcher<W> {
+    backend: W,
     /// The database, which `SELECT` changes for the rest of the script.
     db: u16,
     seed: u64,
-    slots: Slots,
+    slots: SlotRestriction,
     /// The ACL user, or `None` if unrestricted.
     caller: Option<Rc<Caller>>,
     /// Present if the node observes the calls.
-    attendant: Option<Rc<dyn Attendant>>,
+    hooks: Option<Rc<dyn ScriptHooks>>,
 }
 
 /// The context of a script that runs in a log entry.
-pub(crate) type Writing<'c, 'e> = Calling<Entry<'c, 'e>>;
+pub(crate) type WriteDispatcher<'c, 'e> = Dispatcher<WriteBackend<'c, 'e>>;
 /// The context of a script that runs as a read.
-pub(crate) type Reading<'c, 'e> = Calling<&'c ReadCx<'e>>;
+pub(crate) type ReadDispatcher<'c, 'e> = Dispatcher<&'c ReadCx<'e>>;
 
 /// Where a script runs: in a log entry or as a read.
-pub(crate) trait World {
+pub(crate) trait Backend {
     /// Whether the script runs in a log entry.
     const IS_ENTRY: bool;
 
     /// Returns a read-only view of the engine.
-    fn place(&self) -> Place<'_>;
+    fn view(&self) -> EngineView<'_>;
 
     /// Returns the ACL user, or `None` if unrestricted.
     fn caller(&self) -> Option<Rc<Caller>>;
 
-    fn draw(&mut self) -> u64;
+    fn next_random(&mut self) -> u64;
 
     /// Returns the error for write commands, if they are not allowed.
-    fn refusal(&self) -> Option<CommandError>;
+    fn write_rejection(&self) -> Option<CommandError>;
 
     /// Returns whether commands that allocate must be rejected with `OOM`.
-    fn is_full(&self) -> bool;
+    fn is_out_of_memory(&self) -> bool;
 
     /// Records the keys that a command is about to read, for client-side caching.
-    fn note_read(&mut self, command: &'static Command, args: &Args<'_>);
+    fn track_read(&mut self, command: &'static Command, args: &Args<'_>);
 
     /// Executes a write command that has passed all checks.
     ///
@@ -83,14 +83,14 @@ pub(crate) trait World {
     ///
     /// # Errors
     /// Returns the command's error. Always fails in a log entry.
-    fn ask(&mut self, db: u16, args: Args<'_>, reply: &mut Writer<'_>) -> Result;
+    fn call_node(&mut self, db: u16, args: Args<'_>, reply: &mut Writer<'_>) -> Result;
 
     /// Returns whether the script was aborted so that it can be rerun as a read.
-    fn is_given_up(&self) -> bool;
+    fn is_aborted(&self) -> bool;
 }
 
 /// The engine state that a script can read.
-pub(crate) struct Place<'p> {
+pub(crate) struct EngineView<'p> {
     keyspace: &'p Keyspace,
     settings: &'p Settings,
     scripting: &'p Scripting,
@@ -98,124 +98,124 @@ pub(crate) struct Place<'p> {
     now_ms: u64,
     expiry_ms: u64,
     version: u32,
-    lookups: &'p Lookups,
+    lookups: &'p LookupStats,
     touches: bool,
 }
 
 /// The backend of a script that runs in a log entry.
-pub(crate) struct Entry<'c, 'e> {
+pub(crate) struct WriteBackend<'c, 'e> {
     cx: &'c mut WriteCx<'e>,
     /// Hit and miss counters that are discarded, since the script runs on every replica.
-    lookups: Lookups,
+    lookups: LookupStats,
     flags: ScriptFlags,
     /// The entry's change count when the script started.
     changes_before: u64,
     has_published: bool,
 }
 
-impl<'c, 'e> Writing<'c, 'e> {
+impl<'c, 'e> WriteDispatcher<'c, 'e> {
     pub(crate) fn new(
         cx: &'c mut WriteCx<'e>,
         parameters: &Parameters<'_>,
         flags: ScriptFlags,
     ) -> Self {
         let (db, changes_before) = (cx.db, cx.effects.changes + cx.effects.expired);
-        let lookups = Lookups::default();
-        let entry = Entry { cx, lookups, flags, changes_before, has_published: false };
-        Calling::in_world(entry, db, parameters)
+        let lookups = LookupStats::default();
+        let entry = WriteBackend { cx, lookups, flags, changes_before, has_published: false };
+        Dispatcher::with_backend(entry, db, parameters)
     }
 }
 
-impl<'c, 'e> Reading<'c, 'e> {
+impl<'c, 'e> ReadDispatcher<'c, 'e> {
     pub(crate) fn new(cx: &'c ReadCx<'e>, parameters: &Parameters<'_>) -> Self {
-        Calling::in_world(cx, cx.db, parameters)
+        Dispatcher::with_backend(cx, cx.db, parameters)
     }
 }
 
 /// How a call is executed.
-enum Called {
+enum CallTarget {
     /// A command of the engine.
     Command(&'static Command),
     /// A connection or node command that is emulated for scripts.
-    Here(Here),
+    Emulated(EmulatedCommand),
     /// A command that the node implements.
-    OfNode,
+    Node,
 }
 
-impl<W: World> Calling<W> {
-    fn in_world(mut world: W, db: u16, parameters: &Parameters<'_>) -> Self {
-        let (seed, caller) = (world.draw(), world.caller());
-        let Place { settings, scripting, .. } = world.place();
-        let slots = Slots::new(settings, parameters.keys());
-        let attendant = scripting.attendant.clone().filter(|attendant| attendant.is_attentive());
-        Calling { world, db, seed, slots, caller, attendant }
+impl<W: Backend> Dispatcher<W> {
+    fn with_backend(mut backend: W, db: u16, parameters: &Parameters<'_>) -> Self {
+        let (seed, caller) = (backend.next_random(), backend.caller());
+        let EngineView { settings, scripting, .. } = backend.view();
+        let slots = SlotRestriction::new(settings, parameters.keys());
+        let hooks = scripting.hooks.clone().filter(|hooks| hooks.is_observing());
+        Dispatcher { backend, db, seed, slots, caller, hooks }
     }
 
     fn run(&mut self, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
         let called = match self.find(&args) {
             Ok(called) => called,
             Err(error) => {
-                if let Some(attendant) = &self.attendant {
-                    attendant.refused(&args, &error);
+                if let Some(hooks) = &self.hooks {
+                    hooks.on_rejected(&args, &error);
                 }
                 return Err(error);
             }
         };
         let db = self.db;
-        if let Some(attendant) = &self.attendant {
-            attendant.begins(&args, db);
+        if let Some(hooks) = &self.hooks {
+            hooks.before_command(&args, db);
         }
         let result = match called {
-            Called::Command(command) => self.run_command(command, args, reply),
-            Called::Here(here) => self.run_here(here, &args, reply),
-            Called::OfNode => self.world.ask(db, args, reply),
+            CallTarget::Command(command) => self.run_command(command, args, reply),
+            CallTarget::Emulated(emulated) => self.run_emulated(emulated, &args, reply),
+            CallTarget::Node => self.backend.call_node(db, args, reply),
         };
-        if let Some(attendant) = &self.attendant {
-            attendant.ended(&args, db, &result);
+        if let Some(hooks) = &self.hooks {
+            hooks.after_command(&args, db, &result);
         }
         result
     }
 
-    fn find(&self, args: &Args<'_>) -> Result<Called> {
-        if self.world.is_given_up() {
-            return Err(ASKS_NODE);
+    fn find(&self, args: &Args<'_>) -> Result<CallTarget> {
+        if self.backend.is_aborted() {
+            return Err(NODE_LOCAL_COMMAND);
         }
-        if W::IS_ENTRY && here::asks_for_usage(args) {
-            self.check_rights(args)?;
-            return Ok(Called::Here(Here::Usage));
+        if W::IS_ENTRY && emulated::is_memory_usage(args) {
+            self.check_permissions(args)?;
+            return Ok(CallTarget::Emulated(EmulatedCommand::MemoryUsage));
         }
-        if let Some(here) = Here::find(args)? {
-            self.check_rights(args)?;
-            return match self.world.refusal() {
-                Some(refusal) if matches!(here, Here::Publish { .. }) => Err(refusal),
-                _ => Ok(Called::Here(here)),
+        if let Some(emulated) = EmulatedCommand::find(args)? {
+            self.check_permissions(args)?;
+            return match self.backend.write_rejection() {
+                Some(rejection) if matches!(emulated, EmulatedCommand::Publish { .. }) => Err(rejection),
+                _ => Ok(CallTarget::Emulated(emulated)),
             };
         }
-        let place = self.world.place();
-        let found = rules::find(place.table, place.settings, args, W::IS_ENTRY)?;
-        self.check_rights(args)?;
-        let Some(command) = found else { return Ok(Called::OfNode) };
+        let view = self.backend.view();
+        let found = rules::find(view.table, view.settings, args, W::IS_ENTRY)?;
+        self.check_permissions(args)?;
+        let Some(command) = found else { return Ok(CallTarget::Node) };
         if command.writes()
-            && let Some(refusal) = self.world.refusal()
+            && let Some(rejection) = self.backend.write_rejection()
         {
-            return Err(refusal);
+            return Err(rejection);
         }
-        let needs_room = command.spec.flags.has(Flags::DENYOOM)
-            || place.version < REDIS_8_8 && rules::needed_room(command);
-        if needs_room && self.world.is_full() {
+        let needs_memory = command.spec.flags.has(Flags::DENYOOM)
+            || view.version < REDIS_8_8 && rules::was_denyoom(command);
+        if needs_memory && self.backend.is_out_of_memory() {
             return Err(OUT_OF_MEMORY);
         }
-        self.slots.check(place.settings, command, args)?;
-        place.keyspace.slots().check(command, args)?;
-        Ok(Called::Command(command))
+        self.slots.check(view.settings, command, args)?;
+        view.keyspace.slots().check(command, args)?;
+        Ok(CallTarget::Command(command))
     }
 
     /// Checks a call against the caller's ACL permissions.
     #[inline]
-    fn check_rights(&self, args: &Args<'_>) -> Result {
+    fn check_permissions(&self, args: &Args<'_>) -> Result {
         match &self.caller {
             None => Ok(()),
-            Some(caller) => caller.check(&self.world.place().scripting.catalogue(), args),
+            Some(caller) => caller.check(&self.backend.view().scripting.catalog(), args),
         }
     }
 
@@ -226,11 +226,11 @@ impl<W: World> Calling<W> {
         reply: &mut Writer<'_>,
     ) -> Result {
         match command.run {
-            Run::Write(_) => self.world.write(self.db, command, args, reply),
+            Run::Write(_) => self.backend.write(self.db, command, args, reply),
             Run::Read(handler) => {
-                self.world.note_read(command, &args);
-                let rng = RefCell::new(Rng::new(self.world.draw()));
-                let Place {
+                self.backend.track_read(command, &args);
+                let rng = RefCell::new(Rng::new(self.backend.next_random()));
+                let EngineView {
                     keyspace,
                     settings,
                     scripting,
@@ -240,7 +240,7 @@ impl<W: World> Calling<W> {
                     version,
                     lookups,
                     touches,
-                } = self.world.place();
+                } = self.backend.view();
                 let db = self.db;
                 let cx = ReadCx {
                     keyspace,
@@ -262,36 +262,36 @@ impl<W: World> Calling<W> {
         }
     }
 
-    fn run_here(&mut self, here: Here, args: &Args<'_>, reply: &mut Writer<'_>) -> Result {
-        match here {
-            Here::Echo | Here::Ping => here::echo(args, reply),
-            Here::Time => here::time(self.world.place().now_ms, reply),
-            Here::Select => {
-                self.db = here::select(args, self.world.place().keyspace.database_count())?;
+    fn run_emulated(&mut self, emulated: EmulatedCommand, args: &Args<'_>, reply: &mut Writer<'_>) -> Result {
+        match emulated {
+            EmulatedCommand::Echo | EmulatedCommand::Ping => emulated::echo(args, reply),
+            EmulatedCommand::Time => emulated::time(self.backend.view().now_ms, reply),
+            EmulatedCommand::Select => {
+                self.db = emulated::select(args, self.backend.view().keyspace.database_count())?;
                 reply.ok();
             }
-            Here::Publish { sharded } => {
-                let (channel, message) = here::published(args);
-                self.world.publish(Effect::Publish { channel, message, sharded });
+            EmulatedCommand::Publish { sharded } => {
+                let (channel, message) = emulated::published(args);
+                self.backend.publish(Effect::Publish { channel, message, sharded });
                 // The number of subscribers is not known while the entry is applied.
                 reply.integer(0);
             }
-            Here::Wait => here::wait(args, reply)?,
-            Here::WaitForLog => here::wait_for_log(args, reply)?,
-            Here::Route => reply.ok(),
-            Here::Usage => {
-                let Place { keyspace, expiry_ms, .. } = self.world.place();
+            EmulatedCommand::Wait => emulated::wait(args, reply)?,
+            EmulatedCommand::WaitAof => emulated::wait_aof(args, reply)?,
+            EmulatedCommand::Route => reply.ok(),
+            EmulatedCommand::MemoryUsage => {
+                let EngineView { keyspace, expiry_ms, .. } = self.backend.view();
                 let entry = keyspace.database(self.db).get(&keyspace.key(args.get(2)));
                 let is_live = |at: u64| at > expiry_ms;
                 let entry = entry.filter(|entry| entry.expire_at_ms().is_none_or(is_live));
-                here::usage(entry, reply);
+                emulated::usage(entry, reply);
             }
         }
         Ok(())
     }
 }
 
-impl<W: World> Calls for Calling<W> {
+impl<W: Backend> ScriptContext for Dispatcher<W> {
     fn call(&mut self, args: Args<'_>, protocol: Protocol, limit: usize, reply: &mut Vec<u8>) {
         let mark = reply.len();
         let mut writer = Writer::new(reply, protocol).with_limit(mark + limit);
@@ -309,10 +309,10 @@ impl<W: World> Calls for Calling<W> {
     }
 
     fn permits(&self, args: &Args<'_>) -> Option<bool> {
-        let catalogue = self.world.place().scripting.catalogue();
+        let catalog = self.backend.view().scripting.catalog();
         match &self.caller {
-            Some(caller) => caller.may(&catalogue, args),
-            None => catalogue.find(args).map(|_| true),
+            Some(caller) => caller.permits(&catalog, args),
+            None => catalog.find(args).map(|_| true),
         }
     }
 
@@ -321,35 +321,35 @@ impl<W: World> Calls for Calling<W> {
     }
 
     fn now_ms(&self) -> u64 {
-        self.world.place().now_ms
+        self.backend.view().now_ms
     }
 
-    fn has_exact_numbers(&self) -> bool {
-        self.world.place().version < REDIS_8_8
+    fn uses_17_digit_numbers(&self) -> bool {
+        self.backend.view().version < REDIS_8_8
     }
 
     fn steps_max(&self) -> u64 {
-        self.world.place().settings.script_steps_max
+        self.backend.view().settings.script_steps_max
     }
 
-    fn answers(&self, error: &str, is_known: bool) {
-        if let Some(attendant) = &self.attendant {
-            attendant.answers(error, is_known);
+    fn on_error_reply(&self, error: &str, from_command: bool) {
+        if let Some(hooks) = &self.hooks {
+            hooks.on_error_reply(error, from_command);
         }
     }
 }
 
-impl Entry<'_, '_> {
+impl WriteBackend<'_, '_> {
     fn has_written(&self) -> bool {
         self.changes_before != self.cx.effects.changes + self.cx.effects.expired
     }
 }
 
-impl World for Entry<'_, '_> {
+impl Backend for WriteBackend<'_, '_> {
     const IS_ENTRY: bool = true;
 
-    fn place(&self) -> Place<'_> {
-        Place {
+    fn view(&self) -> EngineView<'_> {
+        EngineView {
             keyspace: self.cx.keyspace,
             settings: self.cx.settings,
             scripting: self.cx.scripting,
@@ -363,27 +363,27 @@ impl World for Entry<'_, '_> {
     }
 
     fn caller(&self) -> Option<Rc<Caller>> {
-        self.cx.scripting.callers.now()
+        self.cx.scripting.callers.current()
     }
 
-    fn draw(&mut self) -> u64 {
+    fn next_random(&mut self) -> u64 {
         self.cx.rng.next_u64()
     }
 
-    fn refusal(&self) -> Option<CommandError> {
+    fn write_rejection(&self) -> Option<CommandError> {
         self.flags.has(ScriptFlags::NO_WRITES).then_some(NO_WRITES)
     }
 
     /// A script that has already written is allowed to finish.
-    fn is_full(&self) -> bool {
+    fn is_out_of_memory(&self) -> bool {
         self.cx.settings.out_of_memory
             && !self.flags.has(ScriptFlags::ALLOW_OOM)
             && !self.has_written()
     }
 
-    fn note_read(&mut self, command: &'static Command, args: &Args<'_>) {
+    fn track_read(&mut self, command: &'static Command, args: &Args<'_>) {
         if self.cx.interests.script_reads {
-            let keys = rules::key_words(command, args).into_iter().map(|word| args[word].to_vec());
+            let keys = rules::key_indexes(command, args).into_iter().map(|word| args[word].to_vec());
             self.cx.effects.script_reads.extend(keys);
         }
     }
@@ -405,21 +405,21 @@ impl World for Entry<'_, '_> {
         self.cx.effects.list.push(message);
     }
 
-    fn ask(&mut self, _: u16, _: Args<'_>, _: &mut Writer<'_>) -> Result {
-        self.cx.effects.asks_node = !self.has_written() && !self.has_published;
-        Err(ASKS_NODE)
+    fn call_node(&mut self, _: u16, _: Args<'_>, _: &mut Writer<'_>) -> Result {
+        self.cx.effects.needs_node_state = !self.has_written() && !self.has_published;
+        Err(NODE_LOCAL_COMMAND)
     }
 
-    fn is_given_up(&self) -> bool {
-        self.cx.effects.asks_node
+    fn is_aborted(&self) -> bool {
+        self.cx.effects.needs_node_state
     }
 }
 
-impl World for &ReadCx<'_> {
+impl Backend for &ReadCx<'_> {
     const IS_ENTRY: bool = false;
 
-    fn place(&self) -> Place<'_> {
-        Place {
+    fn view(&self) -> EngineView<'_> {
+        EngineView {
             keyspace: self.keyspace,
             settings: self.settings,
             scripting: self.scripting,
@@ -436,24 +436,24 @@ impl World for &ReadCx<'_> {
         self.scripting.reads.caller.borrow().clone()
     }
 
-    fn draw(&mut self) -> u64 {
+    fn next_random(&mut self) -> u64 {
         self.rng.borrow_mut().next_u64()
     }
 
-    fn refusal(&self) -> Option<CommandError> {
-        Some(match self.scripting.reads.because() {
-            ReadsBecause::Stated => NO_WRITES,
-            ReadsBecause::Follows => FOLLOWER,
-            ReadsBecause::AsksNode => ASKS_NODE,
+    fn write_rejection(&self) -> Option<CommandError> {
+        Some(match self.scripting.reads.reason() {
+            ReadOnlyReason::Declared => NO_WRITES,
+            ReadOnlyReason::NotLeader => FOLLOWER,
+            ReadOnlyReason::NeedsNodeState => NODE_LOCAL_COMMAND,
         })
     }
 
-    fn is_full(&self) -> bool {
+    fn is_out_of_memory(&self) -> bool {
         false
     }
 
-    fn note_read(&mut self, command: &'static Command, args: &Args<'_>) {
-        self.scripting.reads.note(command, args);
+    fn track_read(&mut self, command: &'static Command, args: &Args<'_>) {
+        self.scripting.reads.track(command, args);
     }
 
     fn write(&mut self, _: u16, _: &'static Command, _: Args<'_>, _: &mut Writer<'_>) -> Result {
@@ -464,56 +464,56 @@ impl World for &ReadCx<'_> {
         unreachable!("a read publishes nothing");
     }
 
-    fn ask(&mut self, db: u16, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-        match &self.scripting.attendant {
-            Some(attendant) => attendant.run(args, db, reply),
+    fn call_node(&mut self, db: u16, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
+        match &self.scripting.hooks {
+            Some(hooks) => hooks.run(args, db, reply),
             None => Err(NOT_ALLOWED),
         }
     }
 
-    fn is_given_up(&self) -> bool {
+    fn is_aborted(&self) -> bool {
         false
     }
 }
 
 /// State of a script that runs as a read, including the keys it read for client-side caching.
 #[derive(Debug, Default)]
-pub(crate) struct Reads {
-    is_wanted: Cell<bool>,
-    because: Cell<ReadsBecause>,
+pub(crate) struct ReadScriptState {
+    tracks_keys: Cell<bool>,
+    reason: Cell<ReadOnlyReason>,
     caller: RefCell<Option<Rc<Caller>>>,
     /// A set, because a long-running script may read the same key many times.
     keys: RefCell<BTreeSet<Vec<u8>>>,
 }
 
-impl Reads {
+impl ReadScriptState {
     /// Resets the state for a new script. Keys are recorded only if `is_wanted`.
-    pub(crate) fn begin(&self, is_wanted: bool, because: ReadsBecause, caller: Option<Rc<Caller>>) {
-        self.is_wanted.set(is_wanted);
-        self.because.set(because);
+    pub(crate) fn begin(&self, is_wanted: bool, reason: ReadOnlyReason, caller: Option<Rc<Caller>>) {
+        self.tracks_keys.set(is_wanted);
+        self.reason.set(reason);
         *self.caller.borrow_mut() = caller;
         self.keys.take();
     }
 
     /// Why the script that runs as a read cannot write.
-    pub(crate) fn because(&self) -> ReadsBecause {
-        self.because.get()
+    pub(crate) fn reason(&self) -> ReadOnlyReason {
+        self.reason.get()
     }
 
     /// Resets the state and returns the keys that were read.
     pub(crate) fn end(&self) -> Vec<Vec<u8>> {
-        self.is_wanted.set(false);
-        self.because.take();
+        self.tracks_keys.set(false);
+        self.reason.take();
         self.caller.take();
         self.keys.take().into_iter().collect()
     }
 
-    fn note(&self, command: &'static Command, args: &Args<'_>) {
-        if !self.is_wanted.get() {
+    fn track(&self, command: &'static Command, args: &Args<'_>) {
+        if !self.tracks_keys.get() {
             return;
         }
         let mut keys = self.keys.borrow_mut();
-        for word in rules::key_words(command, args) {
+        for word in rules::key_indexes(command, args) {
             if !keys.contains(&args[word]) {
                 keys.insert(args[word].to_vec());
             }

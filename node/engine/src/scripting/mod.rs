@@ -14,12 +14,12 @@
 //! EVAL_RO  read      ──► ReadCx  ──► ScriptHost::run ──► ScriptContext::call ──► read handlers
 //! ```
 
-mod attendant;
+mod hooks;
 mod cache;
 mod caller;
 mod calls;
-mod facts;
-mod here;
+mod stats;
+mod emulated;
 mod persist;
 mod rules;
 mod sha;
@@ -33,18 +33,18 @@ use core::cell::{OnceCell, RefCell};
 
 use quoris_resp::{Protocol, Writer};
 
-pub use attendant::{Attendant, ReadsBecause};
-pub(crate) use cache::Cache;
-pub(crate) use caller::Callers;
+pub use hooks::{ScriptHooks, ReadOnlyReason};
+pub(crate) use cache::ScriptCache;
+pub(crate) use caller::CallerState;
 pub use caller::{Caller, DENIED};
-pub(crate) use calls::{Reading, Reads, Writing};
-pub use facts::ScriptingFacts;
+pub(crate) use calls::{ReadDispatcher, ReadScriptState, WriteDispatcher};
+pub use stats::ScriptingStats;
 pub(crate) use rules::FOLLOWER;
-pub use rules::refusals;
+pub use rules::rejections;
 pub use sha::Sha;
 pub use shebang::ScriptFlags;
 
-use crate::access::Catalogue;
+use crate::acl::CommandCatalog;
 use crate::command::Args;
 use crate::commands::FAMILIES;
 use crate::error::{CommandError, Result};
@@ -61,14 +61,14 @@ pub struct Script {
     pub begin: usize,
     /// The declared flags. A script without a shebang keeps the behavior from before flags existed.
     pub flags: ScriptFlags,
-    pub part: Part,
+    pub kind: ScriptKind,
 }
 
 /// What running a [`Script`] means.
 #[derive(Debug, PartialEq, Eq)]
-pub enum Part {
+pub enum ScriptKind {
     /// Runs the whole source as an `EVAL` script.
-    Whole,
+    Eval,
     /// Runs a library so that it registers its functions.
     Library,
     /// Calls the library's function with this name.
@@ -82,14 +82,14 @@ impl Script {
     /// Returns Redis's error for an invalid shebang line.
     pub fn new(source: &[u8]) -> Result<Script> {
         let (flags, begin) = shebang::parse(source)?;
-        Ok(Script { sha: Sha::of(source), source: source.into(), begin, flags, part: Part::Whole })
+        Ok(Script { sha: Sha::of(source), source: source.into(), begin, flags, kind: ScriptKind::Eval })
     }
 
     /// Returns the name used in error messages: the function name or the SHA-1.
     pub fn title(&self) -> String {
-        match &self.part {
-            Part::Function(name) => name.to_string(),
-            Part::Whole | Part::Library => self.sha.to_string(),
+        match &self.kind {
+            ScriptKind::Function(name) => name.to_string(),
+            ScriptKind::Eval | ScriptKind::Library => self.sha.to_string(),
         }
     }
 
@@ -129,8 +129,8 @@ impl<'a> Parameters<'a> {
     ///
     /// # Errors
     /// See [`Parameters::of`].
-    pub(crate) fn counted(args: Args<'a>, not_a_count: CommandError) -> Result<Self> {
-        let count = quoris_resp::parse_i64(&args[2]).ok_or(not_a_count)?;
+    pub(crate) fn counted(args: Args<'a>, invalid_count: CommandError) -> Result<Self> {
+        let count = quoris_resp::parse_i64(&args[2]).ok_or(invalid_count)?;
         if count > args.len() as i64 - 3 {
             return Err(TOO_MANY_KEYS);
         }
@@ -174,7 +174,7 @@ pub trait ScriptHost {
     ///
     /// # Errors
     /// Returns the error that the library raised.
-    fn load(&mut self, library: &Rc<Script>) -> Result<Vec<Registered>, String>;
+    fn load(&mut self, library: &Rc<Script>) -> Result<Vec<RegisteredFunction>, String>;
 
     /// Runs a script or a function and writes what it returns.
     ///
@@ -185,7 +185,7 @@ pub trait ScriptHost {
         &mut self,
         script: &Rc<Script>,
         parameters: Parameters<'_>,
-        calls: &mut dyn Calls,
+        calls: &mut dyn ScriptContext,
         reply: &mut Writer<'_>,
     ) -> Result;
 
@@ -193,12 +193,12 @@ pub trait ScriptHost {
     fn memory_bytes(&self) -> usize;
 
     /// Discards all compiled code.
-    fn forget(&mut self);
+    fn reset(&mut self);
 }
 
 /// A function that a library has registered.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Registered {
+pub struct RegisteredFunction {
     /// Letters, digits and underscores.
     pub name: String,
     pub description: Option<Vec<u8>>,
@@ -206,7 +206,7 @@ pub struct Registered {
 }
 
 /// The engine services available to a running script.
-pub trait Calls {
+pub trait ScriptContext {
     /// Runs a command and appends its reply, an error among others, in the given protocol. A reply of
     /// more than `limit` bytes is replaced by an error.
     fn call(&mut self, args: Args<'_>, protocol: Protocol, limit: usize, reply: &mut Vec<u8>);
@@ -226,55 +226,55 @@ pub trait Calls {
 
     /// Returns whether Lua numbers are passed to commands with 17 significant digits, as in older
     /// engine versions, instead of the shortest round-trip form.
-    fn has_exact_numbers(&self) -> bool;
+    fn uses_17_digit_numbers(&self) -> bool;
 
     /// Returns the step limit for a script that cannot be killed.
     fn steps_max(&self) -> u64;
 
     /// Reports an error in the script's reply, for statistics. `from_command` means that a command
     /// produced it.
-    fn answers(&self, error: &str, is_known: bool);
+    fn on_error_reply(&self, error: &str, from_command: bool);
 }
 
 /// The engine's scripting state.
 #[derive(Default)]
 pub(crate) struct Scripting {
     /// Replicated.
-    pub cache: Cache,
+    pub cache: ScriptCache,
     /// Scripts that reached this node only through reads. Not replicated, so log entries must not
     /// depend on it.
-    pub seen_by_reads: RefCell<Cache>,
+    pub local_cache: RefCell<ScriptCache>,
     /// Replicated.
     pub functions: Functions,
     /// State of the script that is running as a read.
-    pub reads: Reads,
+    pub reads: ReadScriptState,
     /// The ACL user of the scripts in the current log entry.
-    pub callers: Callers,
+    pub callers: CallerState,
     /// All commands, including those outside the engine.
-    catalogue: OnceCell<Rc<Catalogue>>,
+    catalog: OnceCell<Rc<CommandCatalog>>,
     /// Callbacks into the node.
-    pub attendant: Option<Rc<dyn Attendant>>,
+    pub hooks: Option<Rc<dyn ScriptHooks>>,
     host: RefCell<Option<Box<dyn ScriptHost>>>,
 }
 
 impl Scripting {
     /// Installs or replaces the host, and loads pending libraries into it.
     pub(crate) fn set_host(&mut self, mut host: Box<dyn ScriptHost>) {
-        host.forget();
+        host.reset();
         // These libraries are committed, so they must load whatever memory is left.
         host.set_memory_limit(MEMORY_LIMIT_MAX);
-        self.functions.wake(&mut *host);
+        self.functions.load_pending(&mut *host);
         self.host = RefCell::new(Some(host));
     }
 
-    pub(crate) fn set_catalogue(&mut self, catalogue: Rc<Catalogue>) {
-        self.catalogue = catalogue.into();
+    pub(crate) fn set_catalog(&mut self, catalog: Rc<CommandCatalog>) {
+        self.catalog = catalog.into();
     }
 
     /// Returns the command catalog, which defaults to the engine's own commands.
-    pub(crate) fn catalogue(&self) -> Rc<Catalogue> {
-        let own = || Catalogue::new(FAMILIES.iter().copied().flatten().map(|it| (it, false)));
-        self.catalogue.get_or_init(|| Rc::new(own())).clone()
+    pub(crate) fn catalog(&self) -> Rc<CommandCatalog> {
+        let own = || CommandCatalog::new(FAMILIES.iter().copied().flatten().map(|it| (it, false)));
+        self.catalog.get_or_init(|| Rc::new(own())).clone()
     }
 
     /// Removes the host so that another engine can use it.
@@ -284,11 +284,11 @@ impl Scripting {
 
     /// Borrows the host until the guard is dropped. Scripts cannot call scripts, so borrows never
     /// nest.
-    pub(crate) fn borrow_host(&self) -> Result<Lent<'_>> {
+    pub(crate) fn borrow_host(&self) -> Result<HostGuard<'_>> {
         let mut host = self.host.borrow_mut().take().ok_or(NO_HOST)?;
-        let node = self.attendant.as_ref();
+        let node = self.hooks.as_ref();
         host.set_memory_limit(node.map_or(MEMORY_LIMIT_MAX, |node| node.script_memory_limit()));
-        Ok(Lent { place: &self.host, host: Some(host) })
+        Ok(HostGuard { home: &self.host, host: Some(host) })
     }
 
     /// Takes the host for a write, which needs mutable access to the rest of the state. The caller
@@ -302,51 +302,51 @@ impl Scripting {
     }
 
     /// Looks up a script for a read, in the replicated cache and then the local one.
-    pub(crate) fn seen(&self, sha: &Sha) -> Option<Rc<Script>> {
-        self.cache.get(sha).or_else(|| self.seen_by_reads.borrow().get(sha))
+    pub(crate) fn find_for_read(&self, sha: &Sha) -> Option<Rc<Script>> {
+        self.cache.get(sha).or_else(|| self.local_cache.borrow().get(sha))
     }
 
     /// Returns whether `target`, the script or function that `command` runs, declares `no-writes`.
-    pub(crate) fn states_no_writes(&self, command: &str, what: &[u8]) -> bool {
+    pub(crate) fn declares_no_writes(&self, command: &str, target: &[u8]) -> bool {
         let flags = match command {
-            "eval" => shebang::parse(what).ok().map(|(flags, _)| flags),
-            "evalsha" if self.knows_readers() => {
-                Sha::parse(what).and_then(|sha| self.seen(&sha)).map(|script| script.flags)
+            "eval" => shebang::parse(target).ok().map(|(flags, _)| flags),
+            "evalsha" if self.may_have_read_only() => {
+                Sha::parse(target).and_then(|sha| self.find_for_read(&sha)).map(|script| script.flags)
             }
-            "fcall" => self.functions.find(what).map(|function| function.flags),
+            "fcall" => self.functions.find(target).map(|function| function.flags),
             _ => None,
         };
         flags.is_some_and(|flags| flags.has(ScriptFlags::NO_WRITES))
     }
 
-    fn knows_readers(&self) -> bool {
-        self.cache.knows_readers() || self.seen_by_reads.borrow().knows_readers()
+    fn may_have_read_only(&self) -> bool {
+        self.cache.may_have_read_only() || self.local_cache.borrow().may_have_read_only()
     }
 
     /// Empties the cache.
     pub(crate) fn flush_scripts(&mut self) {
-        self.cache = Cache::default();
-        *self.seen_by_reads.get_mut() = Cache::default();
+        self.cache = ScriptCache::default();
+        *self.local_cache.get_mut() = ScriptCache::default();
         if let Some(host) = self.host.get_mut() {
-            host.forget();
+            host.reset();
         }
     }
 }
 
 /// A borrowed script host, which is put back on drop.
-pub(crate) struct Lent<'s> {
-    place: &'s RefCell<Option<Box<dyn ScriptHost>>>,
+pub(crate) struct HostGuard<'s> {
+    home: &'s RefCell<Option<Box<dyn ScriptHost>>>,
     host: Option<Box<dyn ScriptHost>>,
 }
 
-impl Lent<'_> {
+impl HostGuard<'_> {
     pub(crate) fn get(&mut self) -> &mut dyn ScriptHost {
         self.host.as_deref_mut().expect("the guard holds the host until it is dropped")
     }
 }
 
-impl Drop for Lent<'_> {
+impl Drop for HostGuard<'_> {
     fn drop(&mut self) {
-        *self.place.borrow_mut() = self.host.take();
+        *self.home.borrow_mut() = self.host.take();
     }
 }

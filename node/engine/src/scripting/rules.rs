@@ -8,10 +8,10 @@ use crate::settings::Settings;
 use crate::slot::Slot;
 use crate::spec::Flags;
 
-use self::refusals::{ARITY, NOT_ALLOWED, UNKNOWN};
+use self::rejections::{ARITY, NOT_ALLOWED, UNKNOWN};
 
 /// Redis's errors for commands that a script cannot call.
-pub mod refusals {
+pub mod rejections {
     use crate::error::CommandError;
 
     pub const UNKNOWN: CommandError =
@@ -29,7 +29,7 @@ const OTHER_SLOT: CommandError =
 const NOT_LOCAL: CommandError =
     CommandError::fixed("ERR Script attempted to access a non local key in a cluster node");
 /// A script in a log entry called a command whose reply depends on the node.
-pub(super) const ASKS_NODE: CommandError = CommandError::fixed(
+pub(super) const NODE_LOCAL_COMMAND: CommandError = CommandError::fixed(
     "ERR the reply of this command depends on the node, so a script that writes cannot call \
      it",
 );
@@ -38,11 +38,11 @@ pub(crate) const FOLLOWER: CommandError =
     CommandError::fixed("READONLY You can't write against a read only replica.");
 
 /// Node commands that scripts may call.
-const ANSWERED_BY_NODE: &[&str] =
+const ALLOWED_NODE_COMMANDS: &[&str] =
     &["cluster", "command", "info", "lastsave", "lolwut", "memory", "pubsub", "slowlog"];
 
 /// Node commands that scripts may not call, except for their `HELP` subcommands.
-const OF_THE_NODE: &[&str] = &[
+const DENIED_NODE_COMMANDS: &[&str] = &[
     "acl",
     "auth",
     "bgrewriteaof",
@@ -89,7 +89,7 @@ pub(super) fn find(
     args: &Args<'_>,
     is_entry: bool,
 ) -> Result<Option<&'static Command>> {
-    let Some((_, command)) = table.find(&args[0]) else { return find_of_node(settings, args) };
+    let Some((_, command)) = table.find(&args[0]) else { return find_node_command(settings, args) };
     let (container, command) = match command.run {
         Run::Container(subcommands) => {
             let word = args.try_get(1).ok_or(ARITY)?;
@@ -109,17 +109,17 @@ pub(super) fn find(
     {
         return Err(NOT_ALLOWED);
     }
-    let is_about_use = container == "object" && matches!(command.spec.name, "idletime" | "freq");
-    Ok((!is_entry || !is_about_use).then_some(command))
+    let reads_access_metadata = container == "object" && matches!(command.spec.name, "idletime" | "freq");
+    Ok((!is_entry || !reads_access_metadata).then_some(command))
 }
 
-fn find_of_node(settings: &Settings, args: &Args<'_>) -> Result<Option<&'static Command>> {
+fn find_node_command(settings: &Settings, args: &Args<'_>) -> Result<Option<&'static Command>> {
     let is_in =
         |names: &[&str]| names.iter().any(|name| args[0].eq_ignore_ascii_case(name.as_bytes()));
     let asks_for_help = || args.try_get(1).is_some_and(|word| word.eq_ignore_ascii_case(b"help"));
-    if is_in(ANSWERED_BY_NODE) {
+    if is_in(ALLOWED_NODE_COMMANDS) {
         Ok(None)
-    } else if is_in(OF_THE_NODE) {
+    } else if is_in(DENIED_NODE_COMMANDS) {
         if settings.scripts_call_all || asks_for_help() { Ok(None) } else { Err(NOT_ALLOWED) }
     } else {
         Err(UNKNOWN)
@@ -128,18 +128,18 @@ fn find_of_node(settings: &Settings, args: &Args<'_>) -> Result<Option<&'static 
 
 /// Returns whether a command that does not allocate was nevertheless rejected with `OOM` before
 /// [`REDIS_8_8`](crate::version::REDIS_8_8).
-pub(super) fn needed_room(command: &'static Command) -> bool {
+pub(super) fn was_denyoom(command: &'static Command) -> bool {
     matches!(command.spec.name, "hexpire" | "hpexpire" | "hexpireat" | "hpexpireat")
 }
 
 /// Returns the argument indexes of a request's keys.
-pub(super) fn key_words(command: &'static Command, args: &Args<'_>) -> Vec<usize> {
-    let mut words = Vec::new();
+pub(super) fn key_indexes(command: &'static Command, args: &Args<'_>) -> Vec<usize> {
+    let mut indexes = Vec::new();
     for spec in command.spec.key_specs.iter().flatten() {
         // Malformed arguments are left for the handler to reject with its own error.
-        let _ = spec.find_in(args.len(), |word| args.get(word), &mut words);
+        let _ = spec.find_in(args.len(), |word| args.get(word), &mut indexes);
     }
-    words
+    indexes
 }
 
 /// Restricts a script to the slot of its declared keys.
@@ -149,15 +149,15 @@ pub(super) fn key_words(command: &'static Command, args: &Args<'_>) -> Vec<usize
 /// keys, so that is the only slot the script may access. Whether there are several shards is a
 /// replicated setting, because an entry must have the same result on every replica.
 #[derive(Clone, Copy)]
-pub(super) struct Slots {
+pub(super) struct SlotRestriction {
     /// The slot of the declared keys, if there are several shards.
     declared: Option<Slot>,
 }
 
-impl Slots {
+impl SlotRestriction {
     pub(super) fn new<'a>(settings: &Settings, mut keys: impl Iterator<Item = &'a [u8]>) -> Self {
         let first = if settings.several_shards { keys.next() } else { None };
-        Slots { declared: first.map(Slot::of_key) }
+        SlotRestriction { declared: first.map(Slot::of_key) }
     }
 
     /// # Errors
@@ -171,7 +171,7 @@ impl Slots {
         if !settings.several_shards {
             return Ok(());
         }
-        for word in key_words(command, args) {
+        for word in key_indexes(command, args) {
             match self.declared {
                 None => return Err(NOT_LOCAL),
                 Some(slot) if slot != Slot::of_key(args.get(word)) => return Err(OTHER_SLOT),

@@ -82,7 +82,7 @@ mod tests {
     use super::Sha;
 
     #[test]
-    fn a_name_is_read_as_it_is_written() {
+    fn hex_round_trips() {
         let sha = Sha::of(b"return 1");
         assert_eq!(sha.to_string(), "e0e1f9fabfc9d4800c877a703b823ac0578ff8db");
         assert_eq!(Sha::parse(&sha.hex()), Some(sha));

@@ -24,7 +24,7 @@ impl ScriptFlags {
     /// The script may access keys in several slots.
     pub const ALLOW_CROSS_SLOT_KEYS: ScriptFlags = ScriptFlags(16);
     /// The script has no shebang line.
-    pub const UNSTATED: ScriptFlags = ScriptFlags(32);
+    pub const NO_SHEBANG: ScriptFlags = ScriptFlags(32);
 
     const NAMES: [(&'static str, ScriptFlags); 5] = [
         ("no-writes", Self::NO_WRITES),
@@ -61,29 +61,29 @@ impl ScriptFlags {
 /// Returns Redis's error for an invalid shebang line.
 pub(super) fn parse(source: &[u8]) -> Result<(ScriptFlags, usize)> {
     if !source.starts_with(b"#!") {
-        return Ok((ScriptFlags::UNSTATED, 0));
+        return Ok((ScriptFlags::NO_SHEBANG, 0));
     }
     let end =
         memchr::memchr(b'\n', source).ok_or(CommandError::fixed("ERR Invalid script shebang"))?;
     let mut words = source[..end].split(u8::is_ascii_whitespace).filter(|w| !w.is_empty());
     let engine = words.next().unwrap_or_default();
     if engine != b"#!lua" {
-        return Err(complaint("Unexpected engine in script shebang", engine));
+        return Err(shebang_error("Unexpected engine in script shebang", engine));
     }
     let mut flags = ScriptFlags::NONE;
     for word in words {
         let names = word
             .strip_prefix(b"flags=")
-            .ok_or_else(|| complaint("Unknown lua shebang option", word))?;
+            .ok_or_else(|| shebang_error("Unknown lua shebang option", word))?;
         for name in names.split(|byte| *byte == b',').filter(|name| !name.is_empty()) {
             let flag = ScriptFlags::by_name(name)
-                .ok_or_else(|| complaint("Unexpected flag in script shebang", name))?;
+                .ok_or_else(|| shebang_error("Unexpected flag in script shebang", name))?;
             flags = flags.or(flag);
         }
     }
     Ok((flags, end))
 }
 
-fn complaint(what: &str, word: &[u8]) -> CommandError {
+fn shebang_error(what: &str, word: &[u8]) -> CommandError {
     CommandError::text(format!("ERR {what}: {}", String::from_utf8_lossy(word)))
 }

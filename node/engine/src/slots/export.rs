@@ -14,16 +14,16 @@ use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::vec::Vec;
 use core::ops::ControlFlow;
 
-use super::parcel::Parcel;
+use super::chunk::ChunkBuilder;
 use super::{SlotSet, SlotState};
 use crate::engine::Engine;
-use crate::keyspace::access::Clock;
+use crate::keyspace::usage::AccessClock;
 use crate::keyspace::{Entry, Key, Keyspace, StringRef, ValueRef};
-use crate::rdb::{Parts, has_parts};
-use crate::work::Work;
+use crate::rdb::{ChunkWriter, needs_chunks};
+use crate::work::WorkBudget;
 
 /// How often sending a large value may start before it is held back.
-const BEGUN_MAX: u32 = 3;
+const STARTS_MAX: u32 = 3;
 /// Number of empty slots skipped per work unit.
 const EMPTY_PER_UNIT: u16 = 16;
 /// A held-back value is retried after it has been unmodified for this long.
@@ -31,7 +31,7 @@ const QUIET_MS: u64 = 1000;
 
 /// Progress of an export.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Exported {
+pub struct ExportProgress {
     /// Keys sent so far. A key that was resent counts each time.
     pub keys_sent: u64,
     /// Total size of the chunks produced.
@@ -45,39 +45,39 @@ pub struct Exported {
     /// are sealed, so waiting for them is pointless.
     pub bytes_held: u64,
     /// The initial pass is complete, and only modified keys remain.
-    pub is_walked: bool,
+    pub is_first_pass_done: bool,
 }
 
 /// A key with the number of its database.
-type Named = (u16, Box<[u8]>);
+type DbKey = (u16, Box<[u8]>);
 
 /// State of one outgoing migration job.
 #[derive(Debug)]
 pub(crate) struct Export {
     slots: SlotSet,
     /// The keyspace's flush epoch when the initial pass started.
-    upheavals: u64,
+    flush_epoch: u64,
     /// Position of the initial pass.
-    place: Place,
+    cursor: ExportCursor,
     /// Keys visited by the initial pass, and the total when it started.
     keys_walked: u64,
     keys_total: u64,
     /// A database number and the dirty keys taken from it for resending.
-    changed: (u16, BTreeSet<Box<[u8]>>),
+    dirty: (u16, BTreeSet<Box<[u8]>>),
     /// The large value being sent, and those queued after it.
-    current: Option<(Named, Parts)>,
-    waiting: VecDeque<Named>,
+    current: Option<(DbKey, ChunkWriter)>,
+    waiting: VecDeque<DbKey>,
     /// How often sending each large value has started.
-    begun: BTreeMap<Named, u32>,
+    starts: BTreeMap<DbKey, u32>,
     /// Held-back values, with the time they were held back and their estimated size.
-    held: BTreeMap<Named, (u64, u64)>,
-    sent: Exported,
+    held: BTreeMap<DbKey, (u64, u64)>,
+    sent: ExportProgress,
     /// Count and total size of the keys sent in one piece, for estimating the average.
     whole: (u64, u64),
 }
 
 #[derive(Clone, Copy, Debug, Default)]
-struct Place {
+struct ExportCursor {
     db: u16,
     /// All earlier slots have been sent.
     slot: u16,
@@ -100,31 +100,31 @@ impl Engine {
     pub fn export(
         &mut self,
         job: [u8; 20],
-        parcel: &mut Vec<u8>,
-        work: &mut Work,
-    ) -> Option<Exported> {
-        let clock = Clock {
+        chunk: &mut Vec<u8>,
+        work: &mut WorkBudget,
+    ) -> Option<ExportProgress> {
+        let clock = AccessClock {
             now_ms: self.last_stamp.now_ms,
             track_frequency: self.settings.track_frequency,
         };
         let export = self.exports.get_mut(&job)?;
-        let before = parcel.len();
-        export.step(&mut self.keyspace, &mut Parcel::new(parcel, clock), work);
-        export.sent.bytes_sent += (parcel.len() - before) as u64;
+        let before = chunk.len();
+        export.step(&mut self.keyspace, &mut ChunkBuilder::new(chunk, clock), work);
+        export.sent.bytes_sent += (chunk.len() - before) as u64;
         Some(export.progress(&self.keyspace))
     }
 
     /// Ends the export of a job, if there is one. Its slots may have been dropped before.
     pub fn end_export(&mut self, job: [u8; 20]) {
         if let Some(export) = self.exports.remove(&job) {
-            self.keyspace.end_leaving(&export.slots);
+            self.keyspace.untrack_dirty_slots(&export.slots);
         }
     }
 
     /// Runs one step of freeing emptied slots ([`Effect::Slots`](crate::effects::Effect)). Returns
     /// true if nothing is left to do. Values that are slow to free are returned with the next
     /// entry's effects.
-    pub fn purge(&mut self, work: &mut Work) -> bool {
+    pub fn purge(&mut self, work: &mut WorkBudget) -> bool {
         self.keyspace.purge(work)
     }
 }
@@ -132,94 +132,94 @@ impl Engine {
 impl Export {
     fn new(slots: SlotSet, keyspace: &Keyspace) -> Self {
         Export {
-            upheavals: keyspace.upheavals(),
-            place: Place::default(),
+            flush_epoch: keyspace.flush_epoch(),
+            cursor: ExportCursor::default(),
             keys_walked: 0,
             keys_total: keyspace.len_of(&slots),
-            changed: (0, BTreeSet::new()),
+            dirty: (0, BTreeSet::new()),
             current: None,
             waiting: VecDeque::new(),
-            begun: BTreeMap::new(),
+            starts: BTreeMap::new(),
             held: BTreeMap::new(),
-            sent: Exported::default(),
+            sent: ExportProgress::default(),
             whole: (0, 0),
             slots,
         }
     }
 
-    fn step(&mut self, keyspace: &mut Keyspace, parcel: &mut Parcel<'_>, work: &mut Work) {
-        if self.upheavals != keyspace.upheavals() {
-            self.begin_anew(keyspace, parcel);
+    fn step(&mut self, keyspace: &mut Keyspace, chunk: &mut ChunkBuilder<'_>, work: &mut WorkBudget) {
+        if self.flush_epoch != keyspace.flush_epoch() {
+            self.restart(keyspace, chunk);
         }
-        while !work.is_over() {
-            if let Some((named, parts)) = self.current.take() {
-                self.send_part(keyspace, named, parts, parcel, work);
+        while !work.is_exhausted() {
+            if let Some((db_key, writer)) = self.current.take() {
+                self.send_part(keyspace, db_key, writer, chunk, work);
             } else if let Some((db, key)) = self.waiting.pop_front() {
-                self.send(keyspace, db, &key, parcel, work);
-            } else if self.place.db < keyspace.database_count() {
-                self.walk(keyspace, parcel, work);
-            } else if let Some(key) = self.changed.1.pop_first() {
-                self.send(keyspace, self.changed.0, &key, parcel, work);
-            } else if let Some(changed) = keyspace.take_changed(&self.slots) {
-                self.changed = changed;
-            } else if !self.release(keyspace, parcel.now_ms()) {
+                self.send(keyspace, db, &key, chunk, work);
+            } else if self.cursor.db < keyspace.database_count() {
+                self.walk(keyspace, chunk, work);
+            } else if let Some(key) = self.dirty.1.pop_first() {
+                self.send(keyspace, self.dirty.0, &key, chunk, work);
+            } else if let Some(changed) = keyspace.take_dirty(&self.slots) {
+                self.dirty = changed;
+            } else if !self.release(keyspace, chunk.now_ms()) {
                 return;
             }
         }
     }
 
     /// Restarts the export after a database was flushed or swapped.
-    fn begin_anew(&mut self, keyspace: &mut Keyspace, parcel: &mut Parcel<'_>) {
-        keyspace.end_leaving(&self.slots);
-        parcel.emptied();
+    fn restart(&mut self, keyspace: &mut Keyspace, chunk: &mut ChunkBuilder<'_>) {
+        keyspace.untrack_dirty_slots(&self.slots);
+        chunk.push_reset();
         let slots = core::mem::take(&mut self.slots);
         let (sent, whole) = (self.sent, self.whole);
         *self = Export { sent, whole, ..Export::new(slots, keyspace) };
     }
 
     /// Advances the initial pass within one slot. Large values are queued.
-    fn walk(&mut self, keyspace: &mut Keyspace, parcel: &mut Parcel<'_>, work: &mut Work) {
-        let Place { db, slot, from } = self.place;
-        let (database, hasher) = keyspace.leaving(db);
-        if database.all_len() == 0 {
-            database.begin_leaving(&self.slots);
+    fn walk(&mut self, keyspace: &mut Keyspace, chunk: &mut ChunkBuilder<'_>, work: &mut WorkBudget) {
+        let ExportCursor { db, slot, from } = self.cursor;
+        let (database, hasher) = keyspace.database_and_hasher(db);
+        if database.len_with_staged() == 0 {
+            database.track_dirty_slots(&self.slots);
         }
-        let next = self.slots.first_from(slot).filter(|_| database.all_len() > 0);
+        let next = self.slots.first_from(slot).filter(|_| database.len_with_staged() > 0);
         let Some(slot) = next else {
-            self.place = Place { db: db + 1, ..Place::default() };
+            self.cursor = ExportCursor { db: db + 1, ..ExportCursor::default() };
             return;
         };
         if from == 0 {
-            database.begin_leaving_slot(slot);
+            database.track_dirty_slot(slot);
         }
-        if database.all_of_len(slot) == 0 {
-            self.place = Place { db, slot: slot.number() + 1, from: 0 };
-            work.count(usize::from(slot.number().is_multiple_of(EMPTY_PER_UNIT)));
+        if database.slot_len_with_staged(slot) == 0 {
+            self.cursor = ExportCursor { db, slot: slot.number() + 1, from: 0 };
+            work.charge(usize::from(slot.number().is_multiple_of(EMPTY_PER_UNIT)));
             return;
         }
-        work.count(1);
+        work.charge(1);
         let (mut last, mut next) = (None, None);
         let _ = database.walk_from(slot, from, hasher, &mut |position, entry| {
             // Keys at the same position are sent together.
-            if work.is_over() && last != Some(position) {
+            if work.is_exhausted() && last != Some(position) {
                 next = Some(position);
                 return ControlFlow::Break(());
             }
             last = Some(position);
             self.keys_walked += 1;
-            if has_parts(entry.value()) {
+            if needs_chunks(entry.value()) {
                 self.waiting.push_back((db, entry.key().into()));
             } else {
-                let bytes = parcel.entry(db, entry);
-                work.count_bytes(bytes);
+                let bytes = chunk.push_entry(db, entry);
+                work.charge_bytes(bytes);
                 self.count(bytes);
             }
-            work.count(1);
+            work.charge(1);
             ControlFlow::Continue(())
         });
-        self.place = match next {
-            Some(from) => Place { db, slot: slot.number(), from },
-            None => Place { db, slot: slot.number() + 1, from: 0 },
+        self.cursor = match next {
+            Some(from) => ExportCursor { db, slot: slot.number(), from },
+            None => ExportCursor { db, slot: slot.number() + 1, from: 0 },
         };
     }
 
@@ -229,37 +229,37 @@ impl Export {
         keyspace: &mut Keyspace,
         db: u16,
         key: &[u8],
-        parcel: &mut Parcel<'_>,
-        work: &mut Work,
+        chunk: &mut ChunkBuilder<'_>,
+        work: &mut WorkBudget,
     ) {
-        let (database, hasher) = keyspace.leaving(db);
-        let named = (db, key.into());
+        let (database, hasher) = keyspace.database_and_hasher(db);
+        let db_key = (db, key.into());
         let key = Key::new(key, hasher);
-        database.forget_change(&key);
-        self.held.remove(&named);
-        work.count(1);
+        database.clear_dirty(&key);
+        self.held.remove(&db_key);
+        work.charge(1);
         let bytes = match database.get(&key) {
-            None => parcel.removed(db, key.bytes),
-            Some(entry) if has_parts(entry.value()) => {
+            None => chunk.push_delete(db, key.bytes),
+            Some(entry) if needs_chunks(entry.value()) => {
                 let bytes = bytes_of(entry);
                 let is_sealed = keyspace.slots().state(key.slot) == SlotState::Sealed;
-                return self.begin(named, bytes, is_sealed, parcel.now_ms());
+                return self.start_large_value(db_key, bytes, is_sealed, chunk.now_ms());
             }
-            Some(entry) => parcel.entry(db, entry),
+            Some(entry) => chunk.push_entry(db, entry),
         };
-        work.count_bytes(bytes);
+        work.charge_bytes(bytes);
         self.count(bytes);
     }
 
     /// Starts sending a large value, or holds it back if it has restarted too often and is not
     /// sealed.
-    fn begin(&mut self, named: Named, bytes: u64, is_sealed: bool, now_ms: u64) {
-        let begun = self.begun.entry(named.clone()).or_default();
-        if *begun < BEGUN_MAX || is_sealed {
+    fn start_large_value(&mut self, db_key: DbKey, bytes: u64, is_sealed: bool, now_ms: u64) {
+        let begun = self.starts.entry(db_key.clone()).or_default();
+        if *begun < STARTS_MAX || is_sealed {
             *begun += 1;
-            self.current = Some((named, Parts::default()));
+            self.current = Some((db_key, ChunkWriter::default()));
         } else {
-            self.held.insert(named, (now_ms, bytes));
+            self.held.insert(db_key, (now_ms, bytes));
         }
     }
 
@@ -268,24 +268,24 @@ impl Export {
     fn send_part(
         &mut self,
         keyspace: &mut Keyspace,
-        named: Named,
-        mut parts: Parts,
-        parcel: &mut Parcel<'_>,
-        work: &mut Work,
+        db_key: DbKey,
+        mut writer: ChunkWriter,
+        chunk: &mut ChunkBuilder<'_>,
+        work: &mut WorkBudget,
     ) {
-        let (database, hasher) = keyspace.leaving(named.0);
-        let key = Key::new(&named.1, hasher);
-        let Some(entry) = database.get(&key).filter(|_| !database.has_changed(&key)) else {
+        let (database, hasher) = keyspace.database_and_hasher(db_key.0);
+        let key = Key::new(&db_key.1, hasher);
+        let Some(entry) = database.get(&key).filter(|_| !database.is_dirty(&key)) else {
             return;
         };
-        let before = parcel.bytes.len();
-        let (elements, is_last) = parcel.part(named.0, entry, &mut parts);
-        work.count(1 + elements);
-        work.count_bytes(parcel.bytes.len() - before);
+        let before = chunk.bytes.len();
+        let (elements, is_last) = chunk.push_part(db_key.0, entry, &mut writer);
+        work.charge(1 + elements);
+        work.charge_bytes(chunk.bytes.len() - before);
         if is_last {
             self.sent.keys_sent += 1;
         } else {
-            self.current = Some((named, parts));
+            self.current = Some((db_key, writer));
         }
     }
 
@@ -297,10 +297,10 @@ impl Export {
         let mut held = self.held.iter();
         let found =
             held.find(|((_, key), (since_ms, _))| since_ms + QUIET_MS <= now_ms || is_sealed(key));
-        let Some(named) = found.map(|(named, _)| named.clone()) else { return false };
-        self.held.remove(&named);
-        self.begun.remove(&named);
-        self.waiting.push_back(named);
+        let Some(db_key) = found.map(|(db_key, _)| db_key.clone()) else { return false };
+        self.held.remove(&db_key);
+        self.starts.remove(&db_key);
+        self.waiting.push_back(db_key);
         true
     }
 
@@ -309,24 +309,24 @@ impl Export {
         self.whole = (self.whole.0 + 1, self.whole.1 + bytes as u64);
     }
 
-    fn progress(&self, keyspace: &Keyspace) -> Exported {
-        let is_walked = self.place.db >= keyspace.database_count();
+    fn progress(&self, keyspace: &Keyspace) -> ExportProgress {
+        let is_walked = self.cursor.db >= keyspace.database_count();
         // Keys added during the pass can exceed the initial total, so report at least one until it
         // ends.
         let unseen = self.keys_total.saturating_sub(self.keys_walked).max(1);
         let unseen = if is_walked { 0 } else { unseen };
-        let small = unseen + self.changed.1.len() as u64 + keyspace.changed_len(&self.slots);
-        let begun = self.waiting.iter().chain(self.current.iter().map(|(named, _)| named));
+        let small = unseen + self.dirty.1.len() as u64 + keyspace.dirty_len(&self.slots);
+        let begun = self.waiting.iter().chain(self.current.iter().map(|(db_key, _)| db_key));
         let (big, big_bytes) = begun.fold((0, 0), |(count, bytes), (db, key)| {
             let entry = keyspace.database(*db).get(&keyspace.key(key));
             (count + 1, bytes + entry.map_or(0, bytes_of))
         });
         let bytes_held = self.held.values().map(|(_, bytes)| bytes).sum::<u64>();
-        Exported {
+        ExportProgress {
             keys_left: small + big + self.held.len() as u64,
             bytes_left: small * self.whole.1 / self.whole.0.max(1) + big_bytes + bytes_held,
             bytes_held,
-            is_walked,
+            is_first_pass_done: is_walked,
             ..self.sent
         }
     }

@@ -2,14 +2,14 @@
 
 use alloc::format;
 
-use super::parcel::{BEGINS, EMPTIED, GOES_ON, REMOVED, VERSION};
-use super::{Attempt, SlotState};
+use super::chunk::{FIRST_PART, RESET, NEXT_PART, DELETE, VERSION};
+use super::{MigrationAttempt, SlotState};
 use crate::error::{CommandError, Result};
-use crate::keyspace::access::Clock;
-use crate::keyspace::{Content, Entry, Key, Keyspace, Rebuild, StringRef, ValueRef};
+use crate::keyspace::usage::AccessClock;
+use crate::keyspace::{Content, Entry, Key, Keyspace, ValueBuilder, StringRef, ValueRef};
 use crate::rdb::{
-    Format, Head, Input, RdbError, Record, kind, load_bytes, load_entry, load_first_part,
-    load_next_part,
+    Format, EntryMetadata, Input, RdbError, Record, kind, load_string_chunk, load_entry, load_first_chunk,
+    load_next_chunk,
 };
 use crate::settings::Settings;
 
@@ -28,22 +28,22 @@ const NO_DATABASE: CommandError =
 pub(crate) fn import(
     keyspace: &mut Keyspace,
     settings: &Settings,
-    clock: Clock,
-    attempt: Attempt,
-    parcel: &[u8],
+    clock: AccessClock,
+    attempt: MigrationAttempt,
+    chunk: &[u8],
 ) -> Result<usize> {
-    let rebuild = Rebuild::new(keyspace.hasher());
+    let builder = ValueBuilder::new(keyspace.hasher());
     let databases = settings.databases;
     let string_bytes_max = settings.string_bytes_max as usize;
-    let mut importing =
-        Importing { keyspace, databases, string_bytes_max, clock, attempt, rebuild, db: 0 };
-    let mut input = Input::new(parcel);
+    let mut importer =
+        Importer { keyspace, databases, string_bytes_max, clock, attempt, builder, db: 0 };
+    let mut input = Input::new(chunk);
     if input.byte().map_err(malformed)? != VERSION {
         return Err(OTHER_VERSION);
     }
     let mut count = 0;
     while !input.is_empty() {
-        importing.apply_next(&mut input)?;
+        importer.apply_next(&mut input)?;
         count += 1;
     }
     Ok(count)
@@ -53,53 +53,53 @@ fn malformed(error: RdbError) -> CommandError {
     CommandError::text(format!("ERR malformed migration chunk: {error}"))
 }
 
-struct Importing<'i> {
+struct Importer<'i> {
     keyspace: &'i mut Keyspace,
     databases: u16,
     string_bytes_max: usize,
-    clock: Clock,
-    attempt: Attempt,
-    rebuild: Rebuild,
+    clock: AccessClock,
+    attempt: MigrationAttempt,
+    builder: ValueBuilder,
     db: u16,
 }
 
-impl Importing<'_> {
+impl Importer<'_> {
     fn apply_next(&mut self, input: &mut Input<'_>) -> Result {
         let mut ahead = input.clone();
         match ahead.byte().map_err(malformed)? {
-            EMPTIED => {
+            RESET => {
                 *input = ahead;
                 self.empty()
             }
-            REMOVED => {
+            DELETE => {
                 *input = ahead;
                 let key = input.string().map_err(malformed)?;
                 let key = self.staged_key(&key)?;
                 self.keyspace.delete(self.db, &key);
                 Ok(())
             }
-            opcode @ (BEGINS | GOES_ON) => {
+            opcode @ (FIRST_PART | NEXT_PART) => {
                 *input = ahead;
-                self.apply_part(opcode == BEGINS, input)
+                self.apply_part(opcode == FIRST_PART, input)
             }
             _ => self.apply_record(input),
         }
     }
 
     fn apply_part(&mut self, is_first: bool, input: &mut Input<'_>) -> Result {
-        let record = Record::read(Format::OURS, input).map_err(malformed)?;
+        let record = Record::read(Format::NATIVE, input).map_err(malformed)?;
         let Record::Entry { head, kind, key } = record else { return Err(BAD_ORDER) };
         let key = self.staged_key(&key)?;
         if is_first {
-            let most = self.string_bytes_max;
-            let value = load_first_part(kind, most, input, &self.rebuild).map_err(malformed)?;
+            let max_len = self.string_bytes_max;
+            let value = load_first_chunk(kind, max_len, input, &self.builder).map_err(malformed)?;
             let entry = Entry::new(key.bytes, Content::Owned(value), head.expire_at_ms);
             self.put(&key, entry, &head);
             return Ok(());
         }
         let database = self.keyspace.database_mut(self.db);
         if kind == kind::STRING {
-            let bytes = load_bytes(input).map_err(malformed)?;
+            let bytes = load_string_chunk(input).map_err(malformed)?;
             let string = database.get(&key).map(Entry::value);
             let Some(ValueRef::String(StringRef::Bytes(before))) = string else {
                 return Err(BAD_ORDER);
@@ -110,15 +110,15 @@ impl Importing<'_> {
             return Ok(());
         }
         let entry = database.get_mut(&key).ok_or(BAD_ORDER)?;
-        let loaded = load_next_part(kind, entry, input, &self.rebuild);
-        database.note_deadlines(&key);
+        let loaded = load_next_chunk(kind, entry, input, &self.builder);
+        database.track_element_expiry(&key);
         loaded.map_err(malformed)
     }
 
     /// Inserts an entry, replacing any existing one.
-    fn put(&mut self, key: &Key<'_>, mut entry: Entry, head: &Head) {
+    fn put(&mut self, key: &Key<'_>, mut entry: Entry, head: &EntryMetadata) {
         entry.set_blessed(head.blessed);
-        let last_use = self.clock.as_if(head.idle_seconds, head.frequency);
+        let last_use = self.clock.encode(head.idle_seconds, head.frequency);
         entry.set_access(last_use.unwrap_or_else(|| self.clock.fresh()));
         self.keyspace.delete(self.db, key);
         self.keyspace.insert(self.db, key, entry);
@@ -135,12 +135,12 @@ impl Importing<'_> {
     }
 
     fn apply_record(&mut self, input: &mut Input<'_>) -> Result {
-        match Record::read(Format::OURS, input).map_err(malformed)? {
+        match Record::read(Format::NATIVE, input).map_err(malformed)? {
             Record::Database(number) if number < self.databases => self.db = number,
             Record::Database(_) => return Err(NO_DATABASE),
             Record::Entry { head, kind, key } => {
                 let key = self.staged_key(&key)?;
-                let loaded = load_entry(key.bytes, head.expire_at_ms, kind, input, &self.rebuild);
+                let loaded = load_entry(key.bytes, head.expire_at_ms, kind, input, &self.builder);
                 self.put(&key, loaded.map_err(malformed)?, &head);
             }
             _ => return Err(BAD_ORDER),

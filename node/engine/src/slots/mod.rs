@@ -31,13 +31,13 @@
 
 mod export;
 mod import;
-pub mod parcel;
+pub mod chunk;
 mod set;
 mod states;
 
 pub(crate) use export::Export;
-pub use export::Exported;
+pub use export::ExportProgress;
 pub(crate) use import::import;
 pub use set::SlotSet;
-pub(crate) use states::Away;
-pub use states::{Attempt, SlotChange, SlotState, SlotStates};
+pub(crate) use states::UnservedSlots;
+pub use states::{MigrationAttempt, SlotChange, SlotState, SlotStates};

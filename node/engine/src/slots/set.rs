@@ -143,7 +143,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ranges_are_printed_as_they_are_read() {
+    fn ranges_round_trip_through_text() {
         let mut set = SlotSet::default();
         for word in ["0-70", "100", "16000-16383", "71"] {
             set.add_range(word).expect("a range");
@@ -165,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn a_slot_can_be_taken_out() {
+    fn insert_and_remove_report_changes() {
         let slot = Slot::new(64).expect("a slot");
         let mut set: SlotSet = [slot].into_iter().collect();
         assert!(!set.insert(slot) && set.contains(slot) && !set.is_empty());

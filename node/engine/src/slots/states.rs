@@ -9,9 +9,9 @@ use core::fmt::{self, Write as _};
 
 use super::SlotSet;
 use crate::command::{Args, Command};
-use crate::error::{CommandError, Result, SLOT_MOVES};
+use crate::error::{CommandError, Result, SLOT_MIGRATING};
 use crate::slot::{SLOT_COUNT, Slot};
-use crate::spec::{Begin, Find, Flags, KeyAccess, KeySpec};
+use crate::spec::{BeginSearch, FindKeys, Flags, KeyAccess, KeySpec};
 
 /// The migration state of a slot on this shard.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -43,15 +43,15 @@ impl SlotState {
 
 /// One attempt of a migration job. An interrupted job restarts with a higher attempt number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Attempt {
+pub struct MigrationAttempt {
     /// The job ID.
     pub job: [u8; 20],
     pub number: u64,
 }
 
-impl Attempt {
+impl MigrationAttempt {
     /// Parses a job ID of 40 hexadecimal digits and an attempt number.
-    pub fn parse(job: &[u8], number: &[u8]) -> Option<Attempt> {
+    pub fn parse(job: &[u8], number: &[u8]) -> Option<MigrationAttempt> {
         let (pairs, rest) = job.as_chunks::<2>();
         let digit = |byte: u8| char::from(byte).to_digit(16);
         let mut id = [0; 20];
@@ -62,16 +62,16 @@ impl Attempt {
             *byte = (digit(*high)? << 4 | digit(*low)?) as u8;
         }
         let number = quoris_resp::parse_i64(number)?;
-        Some(Attempt { job: id, number: u64::try_from(number).ok()? })
+        Some(MigrationAttempt { job: id, number: u64::try_from(number).ok()? })
     }
 
     /// Returns whether this is a different job, or a later attempt of the same job.
-    fn follows(&self, other: &Attempt) -> bool {
+    fn supersedes(&self, other: &MigrationAttempt) -> bool {
         self.job != other.job || self.number > other.number
     }
 }
 
-impl fmt::Display for Attempt {
+impl fmt::Display for MigrationAttempt {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.job.iter().try_for_each(|byte| write!(f, "{byte:02x}"))?;
         write!(f, " {}", self.number)
@@ -108,13 +108,13 @@ impl SlotChange {
     /// if it is invalid.
     fn apply(
         self,
-        slot: Mark,
-        attempt: Attempt,
+        slot: SlotRecord,
+        attempt: MigrationAttempt,
         holds_keys: bool,
     ) -> Result<Option<SlotState>, ()> {
         use SlotState::{Dropped, Sealed, Served, Staged};
         let is_same = slot.attempt == Some(attempt);
-        let is_next = slot.attempt.is_none_or(|last| attempt.follows(&last));
+        let is_next = slot.attempt.is_none_or(|last| attempt.supersedes(&last));
         match (self, slot.state) {
             (Self::Stage, Staged)
             | (Self::Seal, Sealed)
@@ -137,15 +137,15 @@ impl SlotChange {
 
 /// A slot's state and the attempt that set it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-struct Mark {
+struct SlotRecord {
     state: SlotState,
     /// The last attempt that changed it, if one ever did.
-    attempt: Option<Attempt>,
+    attempt: Option<MigrationAttempt>,
 }
 
 /// Bitmaps of the slots that are not served, for fast lookup.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Away {
+pub(crate) struct UnservedSlots {
     /// Staged, sealed and dropped slots.
     pub(crate) all: SlotSet,
     pub(crate) staged: SlotSet,
@@ -156,31 +156,31 @@ pub(crate) struct Away {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SlotStates {
     /// For each slot, an index into `records`. Empty until the first migration.
-    places: Vec<u16>,
+    indexes: Vec<u16>,
     /// The distinct records, in order of first occurrence.
-    marks: Vec<Mark>,
+    records: Vec<SlotRecord>,
     /// None if all are served.
-    away: Option<Arc<Away>>,
+    unserved: Option<Arc<UnservedSlots>>,
 }
 
 impl SlotStates {
     pub fn state(&self, slot: Slot) -> SlotState {
-        self.mark(slot).state
+        self.record(slot).state
     }
 
     /// The last attempt that changed the state of a slot, if one ever did.
-    pub fn attempt(&self, slot: Slot) -> Option<Attempt> {
-        self.mark(slot).attempt
+    pub fn attempt(&self, slot: Slot) -> Option<MigrationAttempt> {
+        self.record(slot).attempt
     }
 
-    fn mark(&self, slot: Slot) -> Mark {
-        self.places.get(slot.index()).map_or_else(Mark::default, |at| self.marks[*at as usize])
+    fn record(&self, slot: Slot) -> SlotRecord {
+        self.indexes.get(slot.index()).map_or_else(SlotRecord::default, |at| self.records[*at as usize])
     }
 
     /// Returns whether commands may access a slot.
     #[inline]
     pub fn serves(&self, slot: Slot) -> bool {
-        self.away.as_ref().is_none_or(|away| !away.all.contains(slot))
+        self.unserved.as_ref().is_none_or(|unserved| !unserved.all.contains(slot))
     }
 
     /// The slots that are in a state.
@@ -189,21 +189,21 @@ impl SlotStates {
     }
 
     /// The slots that are in a state because of an attempt.
-    pub fn slots_of(&self, state: SlotState, attempt: Attempt) -> SlotSet {
-        let wanted = Mark { state, attempt: Some(attempt) };
-        all_slots().filter(|slot| self.mark(*slot) == wanted).collect()
+    pub fn slots_of(&self, state: SlotState, attempt: MigrationAttempt) -> SlotSet {
+        let wanted = SlotRecord { state, attempt: Some(attempt) };
+        all_slots().filter(|slot| self.record(*slot) == wanted).collect()
     }
 
     /// Groups the slots that a migration has touched by state and attempt.
-    pub fn groups(&self) -> impl Iterator<Item = (SlotState, Attempt, SlotSet)> + '_ {
-        self.marks.iter().filter_map(|mark| {
-            let attempt = mark.attempt?;
-            Some((mark.state, attempt, self.slots_of(mark.state, attempt)))
+    pub fn groups(&self) -> impl Iterator<Item = (SlotState, MigrationAttempt, SlotSet)> + '_ {
+        self.records.iter().filter_map(|record| {
+            let attempt = record.attempt?;
+            Some((record.state, attempt, self.slots_of(record.state, attempt)))
         })
     }
 
-    pub(crate) fn away(&self) -> Option<&Arc<Away>> {
-        self.away.as_ref()
+    pub(crate) fn unserved(&self) -> Option<&Arc<UnservedSlots>> {
+        self.unserved.as_ref()
     }
 
     /// Atomically applies a transition to `slots`, and returns those whose state changed.
@@ -213,58 +213,58 @@ impl SlotStates {
     pub(crate) fn change(
         &mut self,
         change: SlotChange,
-        attempt: Attempt,
+        attempt: MigrationAttempt,
         slots: &SlotSet,
         holds_keys: impl Fn(Slot) -> bool,
     ) -> Result<SlotSet> {
-        let mut marks: Vec<Mark> = all_slots().map(|slot| self.mark(slot)).collect();
+        let mut records: Vec<SlotRecord> = all_slots().map(|slot| self.record(slot)).collect();
         let mut changed = SlotSet::default();
         for slot in slots.iter() {
-            let mark = &mut marks[slot.index()];
-            let next = change.apply(*mark, attempt, holds_keys(slot)).map_err(|()| {
-                let (number, state) = (slot.number(), mark.state.name());
-                let by = mark.attempt.map_or_else(String::new, |last| format!(" by {last}"));
+            let record = &mut records[slot.index()];
+            let next = change.apply(*record, attempt, holds_keys(slot)).map_err(|()| {
+                let (number, state) = (slot.number(), record.state.name());
+                let by = record.attempt.map_or_else(String::new, |last| format!(" by {last}"));
                 CommandError::text(format!("ERR slot {number} is {state}{by}"))
             })?;
             if let Some(state) = next {
-                *mark = Mark { state, attempt: Some(attempt) };
+                *record = SlotRecord { state, attempt: Some(attempt) };
                 changed.insert(slot);
             }
         }
         if !changed.is_empty() {
-            *self = SlotStates::of(&marks);
+            *self = SlotStates::of(&records);
         }
         Ok(changed)
     }
 
-    fn of(of_slots: &[Mark]) -> SlotStates {
-        let (mut places, mut marks) = (vec![0; SLOT_COUNT], Vec::<Mark>::new());
-        let mut away = Away::default();
-        for (slot, mark) in all_slots().zip(of_slots) {
+    fn of(of_slots: &[SlotRecord]) -> SlotStates {
+        let (mut indexes, mut records) = (vec![0; SLOT_COUNT], Vec::<SlotRecord>::new());
+        let mut unserved = UnservedSlots::default();
+        for (slot, record) in all_slots().zip(of_slots) {
             // Adjacent slots usually have the same record.
-            let last = usize::from(slot.index().checked_sub(1).map_or(0, |before| places[before]));
-            let known = if marks.get(last) == Some(mark) {
+            let last = usize::from(slot.index().checked_sub(1).map_or(0, |before| indexes[before]));
+            let known = if records.get(last) == Some(record) {
                 Some(last)
             } else {
-                marks.iter().position(|known| known == mark)
+                records.iter().position(|known| known == record)
             };
-            places[slot.index()] = known.unwrap_or_else(|| {
-                marks.push(*mark);
-                marks.len() - 1
+            indexes[slot.index()] = known.unwrap_or_else(|| {
+                records.push(*record);
+                records.len() - 1
             }) as u16;
-            match mark.state {
+            match record.state {
                 SlotState::Served => continue,
-                SlotState::Staged => away.staged.insert(slot),
-                SlotState::Sealed => away.sealed.insert(slot),
+                SlotState::Staged => unserved.staged.insert(slot),
+                SlotState::Sealed => unserved.sealed.insert(slot),
                 SlotState::Dropped => false,
             };
-            away.all.insert(slot);
+            unserved.all.insert(slot);
         }
-        if marks == [Mark::default()] {
+        if records == [SlotRecord::default()] {
             return SlotStates::default();
         }
-        let away = (!away.all.is_empty()).then(|| Arc::new(away));
-        SlotStates { places, marks, away }
+        let unserved = (!unserved.all.is_empty()).then(|| Arc::new(unserved));
+        SlotStates { indexes, records, unserved }
     }
 
     /// Serializes the states for snapshots and digests, one line per group. Empty if no slot was
@@ -279,18 +279,18 @@ impl SlotStates {
 
     /// Reads [`SlotStates::to_text`].
     pub(crate) fn from_text(text: &str) -> Option<SlotStates> {
-        let mut marks = vec![Mark::default(); SLOT_COUNT];
+        let mut records = vec![SlotRecord::default(); SLOT_COUNT];
         for line in text.lines() {
             let mut words = line.split(' ');
             let name = words.next()?;
             let state = SlotState::ALL.into_iter().find(|state| state.name() == name)?;
-            let attempt = Attempt::parse(words.next()?.as_bytes(), words.next()?.as_bytes())?;
+            let attempt = MigrationAttempt::parse(words.next()?.as_bytes(), words.next()?.as_bytes())?;
             let mut slots = SlotSet::default();
             words.try_for_each(|word| slots.add_range(word))?;
-            let mark = Mark { state, attempt: Some(attempt) };
-            slots.iter().for_each(|slot| marks[slot.index()] = mark);
+            let record = SlotRecord { state, attempt: Some(attempt) };
+            slots.iter().for_each(|slot| records[slot.index()] = record);
         }
-        Some(SlotStates::of(&marks))
+        Some(SlotStates::of(&records))
     }
 
     /// Rejects a command with a key in an unserved slot. Internal commands are exempt and check
@@ -300,24 +300,24 @@ impl SlotStates {
     /// Returns `TRYAGAIN` if a key's slot is not served.
     #[inline]
     pub(crate) fn check(&self, command: &Command, args: &Args<'_>) -> Result {
-        match &self.away {
+        match &self.unserved {
             None => Ok(()),
-            Some(away) => away.check(command, args),
+            Some(unserved) => unserved.check(command, args),
         }
     }
 }
 
-impl Away {
+impl UnservedSlots {
     fn check(&self, command: &Command, args: &Args<'_>) -> Result {
         let mut specs = command.spec.key_specs.iter().flatten();
         let is_served =
             |spec: &KeySpec| spec.access == KeyAccess::NOT_KEY || self.serves_keys(spec, args);
         let is_allowed = command.spec.flags.has(Flags::INTERNAL) || specs.all(is_served);
-        if is_allowed { Ok(()) } else { Err(SLOT_MOVES) }
+        if is_allowed { Ok(()) } else { Err(SLOT_MIGRATING) }
     }
 
     fn serves_keys(&self, spec: &KeySpec, args: &Args<'_>) -> bool {
-        if let (Begin::Index(at), Find::Range { last: 0, .. }) = (spec.begin, spec.find) {
+        if let (BeginSearch::Index(at), FindKeys::Range { last: 0, .. }) = (spec.begin, spec.find) {
             return args.try_get(at).is_none_or(|_| self.serves_key(at, args));
         }
         let mut words = Vec::new();
@@ -328,7 +328,7 @@ impl Away {
 
     #[inline]
     fn serves_key(&self, word: usize, args: &Args<'_>) -> bool {
-        let ready = args.ready().filter(|ready| ready.word as usize == word);
+        let ready = args.prepared_key().filter(|ready| ready.arg_index as usize == word);
         let slot = ready.map_or_else(|| Slot::of_key(args.get(word)), |ready| ready.slot);
         !self.all.contains(slot)
     }
@@ -342,8 +342,8 @@ fn all_slots() -> impl Iterator<Item = Slot> {
 mod tests {
     use super::*;
 
-    fn attempt(job: u8, number: u64) -> Attempt {
-        Attempt { job: [job; 20], number }
+    fn attempt(job: u8, number: u64) -> MigrationAttempt {
+        MigrationAttempt { job: [job; 20], number }
     }
 
     fn some(words: &[&str]) -> SlotSet {
@@ -353,7 +353,7 @@ mod tests {
     }
 
     #[test]
-    fn states_follow_each_other_as_in_the_drawing() {
+    fn transitions_match_the_state_diagram() {
         use SlotChange::{Drop, Seal, Serve, Stage};
 
         type Row = (&'static [(SlotChange, u64)], Result<SlotState, ()>);
@@ -395,7 +395,7 @@ mod tests {
     }
 
     #[test]
-    fn all_change_or_none() {
+    fn transitions_are_atomic() {
         let mut states = SlotStates::default();
         let none = |_| false;
         states.change(SlotChange::Seal, attempt(1, 1), &some(&["9"]), none).expect("served");
@@ -413,7 +413,7 @@ mod tests {
     }
 
     #[test]
-    fn the_text_tells_everything() {
+    fn text_format_round_trips() {
         let mut states = SlotStates::default();
         assert_eq!(SlotStates::from_text(""), Some(SlotStates::default()));
         for (change, job, slots) in [

@@ -3,7 +3,7 @@
 use alloc::vec::Vec;
 
 use super::Loader;
-use crate::keyspace::{KeyHasher, Rebuild};
+use crate::keyspace::{KeyHasher, ValueBuilder};
 use crate::rdb::{END, Format, Input, RdbError, Record, load_value};
 
 /// Runs the decoders of [`Loader`] on the output of [`crate::Engine::write_snapshot`] and drops each
@@ -15,7 +15,7 @@ pub struct Checker {
     partial_max: usize,
     /// The current record has outgrown `partial_max`.
     is_skipping: bool,
-    rebuild: Rebuild,
+    builder: ValueBuilder,
     /// Receives the auxiliary fields.
     state: Loader,
 }
@@ -27,8 +27,8 @@ impl Checker {
             partial: Vec::new(),
             partial_max: buffer_bytes,
             is_skipping: false,
-            rebuild: Rebuild::new(&KeyHasher::new([0x5a; 16])),
-            state: Loader::of_state(),
+            builder: ValueBuilder::new(&KeyHasher::new([0x5a; 16])),
+            state: Loader::headerless(),
         }
     }
 
@@ -37,18 +37,18 @@ impl Checker {
     ///
     /// # Errors
     /// The error that loading the snapshot would give.
-    pub fn take(&mut self, piece: &[u8], is_inside_record: bool) -> Result<(), RdbError> {
+    pub fn push(&mut self, chunk: &[u8], is_inside_record: bool) -> Result<(), RdbError> {
         if self.is_skipping {
             self.is_skipping = is_inside_record;
             return Ok(());
         }
         if self.partial.is_empty() {
-            let rest = self.decode(piece, is_inside_record)?;
+            let rest = self.decode(chunk, is_inside_record)?;
             self.partial.extend_from_slice(rest);
-        } else if self.partial.len() + piece.len() > self.partial_max {
+        } else if self.partial.len() + chunk.len() > self.partial_max {
             (self.partial, self.is_skipping) = (Vec::new(), is_inside_record);
         } else {
-            self.partial.extend_from_slice(piece);
+            self.partial.extend_from_slice(chunk);
             if !is_inside_record {
                 let whole = core::mem::take(&mut self.partial);
                 self.decode(&whole, false)?;
@@ -62,20 +62,20 @@ impl Checker {
         let mut rest = bytes;
         while !rest.is_empty() {
             let mut input = Input::new(rest);
-            let is_state = Record::read(Format::OURS, &mut input).and_then(|record| match record {
+            let is_state = Record::read(Format::NATIVE, &mut input).and_then(|record| match record {
                 Record::Entry { kind, .. } => {
-                    load_value(kind, &mut input, &self.rebuild).map(|_| false)
+                    load_value(kind, &mut input, &self.builder).map(|_| false)
                 }
                 other => Ok(matches!(other, Record::Auxiliary { .. })),
             });
-            let (record, behind) = rest.split_at(rest.len() - input.len());
+            let (record, tail) = rest.split_at(rest.len() - input.len());
             match is_state {
-                Ok(true) => self.state.take(record)?,
+                Ok(true) => self.state.push(record)?,
                 Ok(false) => {}
                 Err(RdbError::Truncated) if may_be_cut => break,
                 Err(error) => return Err(error),
             }
-            rest = behind;
+            rest = tail;
         }
         Ok(rest)
     }
@@ -85,7 +85,7 @@ impl Checker {
     /// # Errors
     /// See [`Checker::push`].
     pub fn finish(mut self) -> Result<(), RdbError> {
-        self.state.take(&[END])?;
+        self.state.push(&[END])?;
         self.state.finish().map(drop)
     }
 }

@@ -20,14 +20,14 @@
 mod check;
 mod read;
 mod skipped;
-mod unpack;
+mod to_commands;
 mod write;
 
 pub use check::Checker;
 pub use read::Loader;
 pub use skipped::Skipped;
-pub use unpack::Unpacker;
-pub(crate) use write::{Writing, save_entry};
+pub use to_commands::RdbToCommands;
+pub(crate) use write::{SnapshotWriter, save_entry};
 
 const HASH_SEED: &str = "quoris-hash-seed";
 const LAST_NOW: &str = "quoris-last-now-ms";
@@ -36,4 +36,4 @@ const LAST_VERSION: &str = "quoris-last-engine-version";
 const CHARGED: &str = "quoris-charged-bytes";
 const SETTING: &str = "quoris-setting-";
 const SLOTS: &str = "quoris-slots";
-const FEED: &str = "quoris-feed";
+const REPLICATION_STREAM: &str = "quoris-feed";

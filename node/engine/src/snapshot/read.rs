@@ -4,12 +4,12 @@ use alloc::borrow::Cow;
 use alloc::string::String;
 use alloc::vec::Vec;
 
-use super::{CHARGED, FEED, HASH_SEED, LAST_NOW, LAST_SEED, LAST_VERSION, SETTING, SLOTS, Skipped};
+use super::{CHARGED, REPLICATION_STREAM, HASH_SEED, LAST_NOW, LAST_SEED, LAST_VERSION, SETTING, SLOTS, Skipped};
 use crate::engine::{Engine, Seeds, Stamp};
-use crate::keyspace::access::Clock;
-use crate::keyspace::{KeyHasher, Keyspace, Rebuild};
-use crate::propagation::Feed;
-use crate::rdb::{Format, Head, Input, RdbError, Record, crc64, load_entry};
+use crate::keyspace::usage::AccessClock;
+use crate::keyspace::{KeyHasher, Keyspace, ValueBuilder};
+use crate::propagation::ReplicationStream;
+use crate::rdb::{Format, EntryMetadata, Input, RdbError, Record, crc64, load_entry};
 use crate::scripting::Scripting;
 use crate::settings::Settings;
 use crate::slots::SlotStates;
@@ -30,8 +30,8 @@ pub struct Loader {
     /// Fallback seeds, present when loading a foreign RDB file.
     seeds: Option<Seeds>,
     stage: Stage,
-    state: State,
-    keys: Option<Keys>,
+    state: Metadata,
+    keys: Option<KeyLoader>,
     skipped: Skipped,
 }
 
@@ -45,23 +45,23 @@ enum Stage {
 
 /// The state other than keys, as far as it has been read.
 #[derive(Debug, Default)]
-struct State {
+struct Metadata {
     hash_seed: Option<[u8; 16]>,
     last_stamp: Stamp,
     charged_bytes: u64,
     settings: Settings,
     slots: SlotStates,
-    feed: Option<Feed>,
+    replication_stream: Option<ReplicationStream>,
     /// Auxiliary fields about scripts, which are decoded on the engine's thread.
     scripts: Vec<(String, Vec<u8>)>,
     libraries: Vec<Vec<u8>>,
 }
 
 #[derive(Debug)]
-struct Keys {
+struct KeyLoader {
     keyspace: Keyspace,
-    rebuild: Rebuild,
-    clock: Clock,
+    builder: ValueBuilder,
+    clock: AccessClock,
     db: u16,
 }
 
@@ -73,10 +73,10 @@ impl Default for Loader {
             position: 0,
             checksum: 0,
             has_checksum: true,
-            format: Format::OURS,
+            format: Format::NATIVE,
             seeds: None,
             stage: Stage::Header,
-            state: State::default(),
+            state: Metadata::default(),
             keys: None,
             skipped: Skipped::default(),
         }
@@ -86,13 +86,13 @@ impl Default for Loader {
 impl Loader {
     /// Creates a loader for the output of [`Engine::write_snapshot`], which has no file header or
     /// checksum.
-    pub fn of_state() -> Self {
+    pub fn headerless() -> Self {
         Loader { stage: Stage::Records, has_checksum: false, ..Loader::default() }
     }
 
     /// Creates a loader for an RDB file from any server. `seeds` apply if the file has no hash
     /// seed.
-    pub fn of_file(seeds: Seeds) -> Self {
+    pub fn for_rdb_file(seeds: Seeds) -> Self {
         Loader { seeds: Some(seeds), ..Loader::default() }
     }
 
@@ -100,7 +100,7 @@ impl Loader {
     ///
     /// # Errors
     /// Fails if the data is malformed, unsupported or from a newer version.
-    pub fn take(&mut self, bytes: &[u8]) -> Result<(), RdbError> {
+    pub fn push(&mut self, bytes: &[u8]) -> Result<(), RdbError> {
         if self.rest.is_empty() {
             let read = self.read(bytes)?;
             self.rest.extend_from_slice(&bytes[read..]);
@@ -109,7 +109,7 @@ impl Loader {
             if self.rest.len() < self.retry_at {
                 return Ok(());
             }
-            self.catch_up()?;
+            self.parse_buffered()?;
         }
         self.retry_at = 2 * self.rest.len();
         Ok(())
@@ -120,7 +120,7 @@ impl Loader {
     ///
     /// # Errors
     /// See [`Loader::push`].
-    pub fn catch_up(&mut self) -> Result<(), RdbError> {
+    pub fn parse_buffered(&mut self) -> Result<(), RdbError> {
         let mut rest = core::mem::take(&mut self.rest);
         let read = self.read(&rest)?;
         rest.drain(..read);
@@ -133,7 +133,7 @@ impl Loader {
     /// # Errors
     /// Fails if the input is incomplete, malformed or has trailing bytes.
     pub fn finish(mut self) -> Result<Engine, RdbError> {
-        self.catch_up()?;
+        self.parse_buffered()?;
         if self.stage != Stage::Complete {
             return Err(RdbError::Truncated);
         }
@@ -142,7 +142,7 @@ impl Loader {
         }
         if self.seeds.is_some() {
             // A replication stream cannot be continued by a different shard.
-            self.state.feed = None;
+            self.state.replication_stream = None;
         }
         let keys = match self.keys {
             Some(keys) => keys,
@@ -247,7 +247,7 @@ impl Loader {
         Ok(())
     }
 
-    fn keys(&mut self) -> Result<&mut Keys, RdbError> {
+    fn keys(&mut self) -> Result<&mut KeyLoader, RdbError> {
         Ok(match &mut self.keys {
             Some(keys) => keys,
             none => none.insert(self.state.keys(self.seeds)?),
@@ -262,26 +262,26 @@ impl Engine {
     /// Fails if the data is malformed, unsupported or from a newer version.
     pub fn restore(snapshot: &[u8]) -> Result<Engine, RdbError> {
         let mut loader = Loader::default();
-        loader.take(snapshot)?;
+        loader.push(snapshot)?;
         loader.finish()
     }
 }
 
-impl Keys {
+impl KeyLoader {
     fn select(&mut self, number: u16) {
-        self.keyspace.make_room(number);
+        self.keyspace.ensure_database(number);
         self.db = number;
     }
 
     fn read_entry(
         &mut self,
-        head: &Head,
+        head: &EntryMetadata,
         kind: u8,
         key: &[u8],
         input: &mut Input<'_>,
     ) -> Result<(), RdbError> {
         let key = self.keyspace.key(key);
-        let mut entry = load_entry(key.bytes, head.expire_at_ms, kind, input, &self.rebuild)?;
+        let mut entry = load_entry(key.bytes, head.expire_at_ms, kind, input, &self.builder)?;
         entry.set_blessed(head.blessed);
         if self.keyspace.database(self.db).get(&key).is_some() {
             return Err(RdbError::Corrupt("file with a repeated key"));
@@ -292,7 +292,7 @@ impl Keys {
     }
 }
 
-impl State {
+impl Metadata {
     /// Reads one auxiliary field. Names without the `quoris-` prefix are ignored.
     fn read(&mut self, name: &[u8], value: Cow<'_, [u8]>) -> Result<(), RdbError> {
         const BAD: RdbError = RdbError::Corrupt("auxiliary field");
@@ -309,9 +309,9 @@ impl State {
             LAST_VERSION => {
                 self.last_stamp.engine_version = u32::try_from(number()?).map_err(|_| BAD)?;
             }
-            FEED => {
+            REPLICATION_STREAM => {
                 let text = core::str::from_utf8(&value).ok();
-                self.feed = Some(text.and_then(Feed::from_text).ok_or(BAD)?);
+                self.replication_stream = Some(text.and_then(ReplicationStream::from_text).ok_or(BAD)?);
             }
             SLOTS => {
                 let text = core::str::from_utf8(&value).ok();
@@ -329,17 +329,17 @@ impl State {
     }
 
     /// Creates an empty keyspace from the metadata read before the first key.
-    fn keys(&self, seeds: Option<Seeds>) -> Result<Keys, RdbError> {
+    fn keys(&self, seeds: Option<Seeds>) -> Result<KeyLoader, RdbError> {
         let seed = self.hash_seed.or(seeds.map(|seeds| seeds.hash));
         let seed = seed.ok_or(RdbError::Corrupt("snapshot without a hash seed"))?;
         let hasher = KeyHasher::new(seed);
-        let clock = Clock {
+        let clock = AccessClock {
             now_ms: self.last_stamp.now_ms,
             track_frequency: self.settings.track_frequency,
         };
-        let rebuild = Rebuild::new(&hasher);
+        let builder = ValueBuilder::new(&hasher);
         let keyspace = Keyspace::new(self.settings.databases, hasher);
-        Ok(Keys { keyspace, rebuild, clock, db: 0 })
+        Ok(KeyLoader { keyspace, builder, clock, db: 0 })
     }
 
     fn into_engine(self, keyspace: Keyspace) -> Result<Engine, RdbError> {
@@ -353,7 +353,7 @@ impl State {
         engine.keyspace.set_slots(self.slots);
         engine.last_stamp = self.last_stamp;
         engine.charged_bytes = self.charged_bytes;
-        engine.feed = self.feed;
+        engine.replication_stream = self.replication_stream;
         engine.scripting = scripting;
         Ok(engine)
     }

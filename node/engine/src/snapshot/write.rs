@@ -4,14 +4,14 @@ use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 use core::ops::ControlFlow;
 
-use super::{CHARGED, FEED, HASH_SEED, LAST_NOW, LAST_SEED, LAST_VERSION, SETTING, SLOTS};
-use crate::digest::Summing;
+use super::{CHARGED, REPLICATION_STREAM, HASH_SEED, LAST_NOW, LAST_SEED, LAST_VERSION, SETTING, SLOTS};
+use crate::digest::DigestAccumulator;
 use crate::engine::{Engine, Stamp};
 use crate::keyspace::{Database, Entry, Keyspace};
-use crate::propagation::Told;
+use crate::propagation::ReplicationBuffer;
 use crate::rdb::{
-    AUXILIARY, Compressor, DATABASE, Dialect, END, EXPIRY_MS, Format, NOT_EVICTED, Pieces, SIZES,
-    Style, crc64, is_big, save_length, save_string, save_value, save_value_with, type_in,
+    AUXILIARY, Compressor, DATABASE, Dialect, END, EXPIRY_MS, Format, NO_EVICT, IncrementalWriter, SIZES,
+    SaveOptions, crc64, is_big, save_length, save_string, save_value, save_value_with, type_in,
 };
 use crate::slot::{SLOT_COUNT, Slot};
 use crate::slots::{SlotSet, SlotState};
@@ -22,51 +22,51 @@ const STEP_ENTRIES: usize = 150;
 
 /// A pass over the state as of one point in time that produces one record per entry.
 #[derive(Debug)]
-pub(crate) struct Writing {
+pub(crate) struct SnapshotWriter {
     /// Encoded metadata that precedes the keys.
     state: Vec<u8>,
-    records: Records,
+    sink: RecordSink,
     /// Pre-images of large entries that are waiting to be written.
     waiting: VecDeque<(u16, Entry)>,
-    current: Option<Current>,
+    current: Option<LargeEntry>,
     /// Keys started so far, and the total.
     keys: (u64, u64),
 }
 
 /// Where the records go.
 #[derive(Debug)]
-enum Records {
+enum RecordSink {
     /// Into a snapshot.
-    Saved {
+    Snapshot {
         /// The database selected by the last record.
         selected: Option<u16>,
         compressor: Option<Compressor>,
         /// Present if this is a full resync of a Redis replica.
-        copied: Option<Copied>,
+        full_resync: Option<FullResync>,
     },
     /// Into a digest. The bytes are discarded.
-    Summed(Summing),
+    Digest(DigestAccumulator),
 }
 
 /// Extra state for the full resync of a Redis replica.
 #[derive(Debug, Default)]
-struct Copied {
+struct FullResync {
     /// The slots to include, or `None` if all slots are served.
     served: Option<SlotSet>,
     /// Field TTLs of the current entry, which the Redis 7.0 format cannot hold.
-    deadlines: Vec<(Vec<u8>, u64)>,
+    field_ttls: Vec<(Vec<u8>, u64)>,
     /// Commands that set those TTLs, to be sent after the RDB file.
-    behind: Told,
+    trailer: ReplicationBuffer,
 }
 
 /// A large entry that is being written incrementally.
 #[derive(Debug)]
-struct Current {
+struct LargeEntry {
     db: u16,
     key: Vec<u8>,
-    pieces: Pieces,
+    encoder: IncrementalWriter,
     /// The pre-image, if the live entry has been modified or deleted.
-    apart: Option<Entry>,
+    pre_image: Option<Entry>,
 }
 
 impl Engine {
@@ -76,10 +76,10 @@ impl Engine {
     ///
     /// # Panics
     /// Panics if a snapshot or digest is in progress.
-    pub fn begin_snapshot(&mut self, compresses: bool) {
+    pub fn begin_snapshot(&mut self, compress: bool) {
         let mut state = Vec::new();
         self.save_state(&mut state);
-        self.begin_saving(state, compresses, None);
+        self.begin_saving(state, compress, None);
     }
 
     /// Starts a snapshot for the full resync of a Redis replica, in a format that Redis 7.0 can
@@ -87,45 +87,45 @@ impl Engine {
     ///
     /// # Panics
     /// Panics if a snapshot or digest is in progress.
-    pub fn begin_copy(&mut self, compresses: bool) {
+    pub fn begin_full_resync(&mut self, compress: bool) {
         let served = self.keyspace.slots().all_in(SlotState::Served);
         let served = (served.len() < SLOT_COUNT).then_some(served);
-        let copied = Copied { served, ..Copied::default() };
-        self.begin_saving(Vec::new(), compresses, Some(copied));
+        let full_resync = FullResync { served, ..FullResync::default() };
+        self.begin_saving(Vec::new(), compress, Some(full_resync));
     }
 
-    fn begin_saving(&mut self, mut state: Vec<u8>, compresses: bool, copied: Option<Copied>) {
+    fn begin_saving(&mut self, mut state: Vec<u8>, compress: bool, full_resync: Option<FullResync>) {
         self.scripting.functions.save(&mut state);
         for db in 0..self.keyspace.database_count() {
             let database = self.keyspace.database(db);
-            if database.all_len() > 0 {
+            if database.len_with_staged() > 0 {
                 select(db, &mut None, &mut state);
                 state.push(SIZES);
-                save_length(database.all_len() as u64, &mut state);
+                save_length(database.len_with_staged() as u64, &mut state);
                 save_length(database.expiring_len() as u64, &mut state);
             }
         }
-        let compressor = compresses.then(Compressor::default);
-        self.begin_walk(state, Records::Saved { selected: None, compressor, copied });
+        let compressor = compress.then(Compressor::default);
+        self.begin_walk(state, RecordSink::Snapshot { selected: None, compressor, full_resync });
     }
 
-    fn begin_walk(&mut self, state: Vec<u8>, records: Records) {
+    fn begin_walk(&mut self, state: Vec<u8>, sink: RecordSink) {
         self.keyspace.begin_saving();
         let databases = (0..self.keyspace.database_count()).map(|db| self.keyspace.database(db));
-        let keys = (0, databases.map(|database| database.all_len() as u64).sum());
-        let writing = Writing { state, records, waiting: VecDeque::new(), current: None, keys };
-        assert!(self.writing.replace(writing).is_none(), "only one snapshot or digest can be in progress");
+        let keys = (0, databases.map(|database| database.len_with_staged() as u64).sum());
+        let writer = SnapshotWriter { state, sink, waiting: VecDeque::new(), current: None, keys };
+        assert!(self.snapshot_writer.replace(writer).is_none(), "only one snapshot or digest can be in progress");
     }
 
     /// Whether a snapshot is being written.
     pub fn is_writing_snapshot(&self) -> bool {
-        let writing = self.writing.as_ref();
-        writing.is_some_and(|writing| matches!(writing.records, Records::Saved { .. }))
+        let writer = self.snapshot_writer.as_ref();
+        writer.is_some_and(|writer| matches!(writer.sink, RecordSink::Snapshot { .. }))
     }
 
     /// Whether the bytes of the snapshot written so far end in the middle of a value.
     pub fn is_inside_record(&self) -> bool {
-        self.writing.as_ref().is_some_and(|writing| writing.current.is_some())
+        self.snapshot_writer.as_ref().is_some_and(|writer| writer.current.is_some())
     }
 
     /// Starts computing [`Engine::digest`] of the current state incrementally, while entries
@@ -134,12 +134,12 @@ impl Engine {
     /// # Panics
     /// Panics if a snapshot or digest is in progress.
     pub fn begin_digest(&mut self) {
-        let summing = Summing::new(self.digested_state());
-        self.begin_walk(Vec::new(), Records::Summed(summing));
+        let accumulator = DigestAccumulator::new(self.digest_metadata());
+        self.begin_walk(Vec::new(), RecordSink::Digest(accumulator));
     }
 
     pub fn is_digesting(&self) -> bool {
-        self.writing.is_some() && !self.is_writing_snapshot()
+        self.snapshot_writer.is_some() && !self.is_writing_snapshot()
     }
 
     /// Runs one step, of a fraction of a millisecond, and returns the digest once it is complete.
@@ -149,29 +149,29 @@ impl Engine {
     /// Panics if no digest is in progress.
     pub fn continue_digest(&mut self, buffer: &mut Vec<u8>) -> Option<u128> {
         assert!(self.is_digesting(), "no digest is in progress");
-        let mut writing = self.writing.take()?;
+        let mut writer = self.snapshot_writer.take()?;
         buffer.clear();
-        let goes_on = writing.step(&mut self.keyspace, buffer);
-        let Records::Summed(summing) = &mut writing.records else { return None };
-        summing.take(buffer);
-        if !goes_on {
-            return Some(summing.digest());
+        let has_more = writer.step(&mut self.keyspace, buffer);
+        let RecordSink::Digest(accumulator) = &mut writer.sink else { return None };
+        accumulator.flush(buffer);
+        if !has_more {
+            return Some(accumulator.digest());
         }
-        self.writing = Some(writing);
+        self.snapshot_writer = Some(writer);
         None
     }
 
     /// Returns the number of keys written and the total, for the snapshot in progress.
     pub fn snapshot_progress(&self) -> Option<(u64, u64)> {
-        self.writing.as_ref().map(|writing| writing.keys)
+        self.snapshot_writer.as_ref().map(|writer| writer.keys)
     }
 
     /// Returns the memory held by pre-images that a snapshot or digest has not processed yet.
-    pub fn aside_bytes(&self) -> usize {
-        let Some(writing) = &self.writing else { return 0 };
+    pub fn pre_image_bytes(&self) -> usize {
+        let Some(writer) = &self.snapshot_writer else { return 0 };
         let databases = (0..self.keyspace.database_count()).map(|db| self.keyspace.database(db));
-        let big = writing.waiting.iter().map(|(_, entry)| entry.unshared_bytes());
-        databases.map(Database::aside_bytes).chain(big).sum()
+        let big = writer.waiting.iter().map(|(_, entry)| entry.unshared_bytes());
+        databases.map(Database::pre_image_bytes).chain(big).sum()
     }
 
     /// Appends the next chunk of the snapshot, excluding the file header and checksum. Returns
@@ -180,7 +180,7 @@ impl Engine {
     /// # Panics
     /// Panics if no snapshot is in progress.
     pub fn write_snapshot(&mut self, out: &mut Vec<u8>) -> bool {
-        self.write_copy(out, &mut Vec::new())
+        self.write_full_resync(out, &mut Vec::new())
     }
 
     /// Like [`Engine::write_snapshot`], for a full resync. Data that the RDB format cannot hold is
@@ -188,27 +188,27 @@ impl Engine {
     ///
     /// # Panics
     /// Panics if no snapshot is in progress.
-    pub fn write_copy(&mut self, out: &mut Vec<u8>, behind: &mut Vec<u8>) -> bool {
+    pub fn write_full_resync(&mut self, out: &mut Vec<u8>, trailer: &mut Vec<u8>) -> bool {
         assert!(!self.is_digesting(), "a digest is in progress, not a snapshot");
-        let writing = self.writing.as_mut().expect("a snapshot must be in progress");
-        let goes_on = writing.step(&mut self.keyspace, out);
-        if let Records::Saved { copied: Some(copied), .. } = &mut writing.records {
-            behind.append(&mut copied.behind.take());
+        let writer = self.snapshot_writer.as_mut().expect("a snapshot must be in progress");
+        let has_more = writer.step(&mut self.keyspace, out);
+        if let RecordSink::Snapshot { full_resync: Some(full_resync), .. } = &mut writer.sink {
+            trailer.append(&mut full_resync.trailer.take());
         }
-        if !goes_on {
-            self.writing = None;
+        if !has_more {
+            self.snapshot_writer = None;
             out.push(END);
         }
-        goes_on
+        has_more
     }
 
     /// Returns a complete RDB file in one blocking call. Abandons any snapshot or digest in
     /// progress.
     pub fn snapshot(&mut self) -> Vec<u8> {
-        if let Some(mut given_up) = self.writing.take() {
+        if let Some(mut abandoned) = self.snapshot_writer.take() {
             // Finish the pass, because all entries must have the same mark before the next one
             // starts.
-            while given_up.step(&mut self.keyspace, &mut Vec::new()) {}
+            while abandoned.step(&mut self.keyspace, &mut Vec::new()) {}
         }
         let mut out = Format::HEADER.to_vec();
         self.begin_snapshot(false);
@@ -238,8 +238,8 @@ impl Engine {
         if !slots.is_empty() {
             auxiliary(&[SLOTS], slots.as_bytes());
         }
-        if let Some(feed) = &self.feed {
-            auxiliary(&[FEED], feed.to_text().as_bytes());
+        if let Some(stream) = &self.replication_stream {
+            auxiliary(&[REPLICATION_STREAM], stream.to_text().as_bytes());
         }
         self.scripting.save(&mut |name, value| auxiliary(&[name], value));
         for (name, value) in self.settings.fields() {
@@ -248,7 +248,7 @@ impl Engine {
     }
 }
 
-impl Writing {
+impl SnapshotWriter {
     /// Runs one step. Returns false once everything has been written.
     fn step(&mut self, keyspace: &mut Keyspace, out: &mut Vec<u8>) -> bool {
         out.append(&mut self.state);
@@ -257,13 +257,13 @@ impl Writing {
             return true;
         }
         if let Some((db, entry)) = self.waiting.pop_front() {
-            let current = begin(db, &entry, &mut self.records, out);
+            let current = begin(db, &entry, &mut self.sink, out);
             self.keys.0 += 1;
-            self.current = Some(Current { apart: Some(entry), ..current });
+            self.current = Some(LargeEntry { pre_image: Some(entry), ..current });
             return true;
         }
         let full = out.len() + STEP_BYTES;
-        self.write_aside(keyspace, out);
+        self.write_pre_images(keyspace, out);
         let mut seen = 0;
         while out.len() < full && seen < STEP_ENTRIES && self.current.is_none() {
             match self.write_part(keyspace, out) {
@@ -276,33 +276,33 @@ impl Writing {
     }
 
     /// Writes a batch of pre-images and queues the large ones.
-    fn write_aside(&mut self, keyspace: &mut Keyspace, out: &mut Vec<u8>) {
-        let mut aside = Vec::new();
+    fn write_pre_images(&mut self, keyspace: &mut Keyspace, out: &mut Vec<u8>) {
+        let mut pre_images = Vec::new();
         for database in keyspace.being_saved().0 {
             let db = database.saved_as().expect("the database is being saved");
-            database.take_aside(|entry| aside.push((db, entry)));
+            database.take_pre_images(|entry| pre_images.push((db, entry)));
         }
-        for (db, entry) in aside {
-            if !self.records.have(&entry) {
+        for (db, entry) in pre_images {
+            if !self.sink.includes(&entry) {
                 keyspace.discard(entry);
             } else if is_big(entry.value()) {
                 self.waiting.push_back((db, entry));
             } else {
                 self.keys.0 += 1;
-                self.records.write(db, &entry, out);
+                self.sink.write(db, &entry, out);
             }
         }
     }
 
     /// Writes one table part. Returns the number of entries visited, or `None` if no parts remain.
     fn write_part(&mut self, keyspace: &mut Keyspace, out: &mut Vec<u8>) -> Option<usize> {
-        let Writing { records, current, keys, .. } = self;
+        let SnapshotWriter { sink: records, current, keys, .. } = self;
         let (mut databases, _) = keyspace.being_saved();
         let seen = databases.find_map(|database| {
             let db = database.saved_as().expect("the database is being saved");
             let seen = database.save_part(&mut |entry| {
                 keys.0 += 1;
-                if !records.have(entry) {
+                if !records.includes(entry) {
                     return ControlFlow::Continue(());
                 }
                 if is_big(entry.value()) {
@@ -313,7 +313,7 @@ impl Writing {
                 ControlFlow::Continue(())
             });
             if seen.is_none() {
-                if database.has_aside() {
+                if database.has_pre_images() {
                     // End this step. The next one starts with the pre-images.
                     return Some(STEP_ENTRIES);
                 }
@@ -323,7 +323,7 @@ impl Writing {
         });
         drop(databases);
         if seen.is_none() {
-            keyspace.forget_cleared();
+            keyspace.release_cleared();
         }
         seen
     }
@@ -334,48 +334,48 @@ impl Writing {
         let (mut databases, hasher) = keyspace.being_saved();
         let database = databases.find(|database| database.saved_as() == Some(current.db));
         let mut ended = false;
-        if current.apart.is_none()
+        if current.pre_image.is_none()
             && let Some(database) = database
         {
             if let Some(entry) = database.unsaved(&current.key, hasher) {
-                ended = current.pieces.write_with(entry, self.records.style(), out);
+                ended = current.encoder.write_with(entry, self.sink.options(), out);
                 if ended {
-                    database.saved(&current.key, hasher);
+                    database.mark_saved(&current.key, hasher);
                 }
             } else {
-                current.apart = database.take_aside_of(&current.key, hasher);
-                assert!(current.apart.is_some(), "a modified unsaved entry must have a pre-image");
+                current.pre_image = database.take_pre_image(&current.key, hasher);
+                assert!(current.pre_image.is_some(), "a modified unsaved entry must have a pre-image");
             }
         }
         drop(databases);
-        if let Some(entry) = &current.apart {
-            ended = current.pieces.write_with(entry, self.records.style(), out);
+        if let Some(entry) = &current.pre_image {
+            ended = current.encoder.write_with(entry, self.sink.options(), out);
         }
-        self.records.tell_deadlines(current.db, &current.key);
+        self.sink.flush_field_ttls(current.db, &current.key);
         if !ended {
             return;
         }
-        self.records.close(out);
-        if let Some(Current { apart: Some(entry), .. }) = self.current.take() {
+        self.sink.close(out);
+        if let Some(LargeEntry { pre_image: Some(entry), .. }) = self.current.take() {
             keyspace.discard(entry);
         }
     }
 }
 
-impl Records {
+impl RecordSink {
     /// Writes a whole record.
     fn write(&mut self, db: u16, entry: &Entry, out: &mut Vec<u8>) {
         self.open(db, out);
         save_head(entry, self.dialect(), out);
-        save_value_with(entry, self.style(), out);
-        self.tell_deadlines(db, entry.key());
+        save_value_with(entry, self.options(), out);
+        self.flush_field_ttls(db, entry.key());
         self.close(out);
     }
 
     /// Returns whether an entry belongs in the output.
-    fn have(&self, entry: &Entry) -> bool {
+    fn includes(&self, entry: &Entry) -> bool {
         match self {
-            Self::Saved { copied: Some(Copied { served: Some(served), .. }), .. } => {
+            Self::Snapshot { full_resync: Some(FullResync { served: Some(served), .. }), .. } => {
                 served.contains(Slot::of_key(entry.key()))
             }
             _ => true,
@@ -383,9 +383,9 @@ impl Records {
     }
 
     /// Moves the current entry's omitted field TTLs to the trailer.
-    fn tell_deadlines(&mut self, db: u16, key: &[u8]) {
-        if let Self::Saved { copied: Some(Copied { deadlines, behind, .. }), .. } = self {
-            behind.deadlines(db, key, deadlines);
+    fn flush_field_ttls(&mut self, db: u16, key: &[u8]) {
+        if let Self::Snapshot { full_resync: Some(FullResync { field_ttls: deadlines, trailer: behind, .. }), .. } = self {
+            behind.expire_fields(db, key, deadlines);
             deadlines.clear();
         }
     }
@@ -393,42 +393,42 @@ impl Records {
     /// Starts the record of an entry in database `db`.
     fn open(&mut self, db: u16, out: &mut Vec<u8>) {
         match self {
-            Self::Saved { selected, .. } => select(db, selected, out),
-            Self::Summed(summing) => summing.open(db, out),
+            Self::Snapshot { selected, .. } => select(db, selected, out),
+            Self::Digest(accumulator) => accumulator.begin_record(db, out),
         }
     }
 
     /// Ends the current record.
     fn close(&mut self, out: &[u8]) {
-        if let Self::Summed(summing) = self {
-            summing.close(out);
+        if let Self::Digest(accumulator) = self {
+            accumulator.end_record(out);
         }
     }
 
     fn dialect(&self) -> Dialect {
         match self {
-            Self::Saved { copied: Some(_), .. } => Dialect::Redis7,
+            Self::Snapshot { full_resync: Some(_), .. } => Dialect::Redis7,
             _ => Dialect::Newest,
         }
     }
 
-    fn style(&mut self) -> Style<'_> {
+    fn options(&mut self) -> SaveOptions<'_> {
         let dialect = self.dialect();
         match self {
-            Self::Saved { compressor, copied, .. } => {
-                let deadlines = copied.as_mut().map(|copied| &mut copied.deadlines);
-                Style { compressor: compressor.as_mut(), dialect, deadlines }
+            Self::Snapshot { compressor, full_resync: copied, .. } => {
+                let field_ttls = copied.as_mut().map(|full_resync| &mut full_resync.field_ttls);
+                SaveOptions { compressor: compressor.as_mut(), dialect, field_ttls }
             }
-            Self::Summed(_) => Style::default(),
+            Self::Digest(_) => SaveOptions::default(),
         }
     }
 }
 
 /// Writes what comes before the value of a big entry.
-fn begin(db: u16, entry: &Entry, records: &mut Records, out: &mut Vec<u8>) -> Current {
-    records.open(db, out);
-    save_head(entry, records.dialect(), out);
-    Current { db, key: entry.key().to_vec(), pieces: Pieces::default(), apart: None }
+fn begin(db: u16, entry: &Entry, sink: &mut RecordSink, out: &mut Vec<u8>) -> LargeEntry {
+    sink.open(db, out);
+    save_head(entry, sink.dialect(), out);
+    LargeEntry { db, key: entry.key().to_vec(), encoder: IncrementalWriter::default(), pre_image: None }
 }
 
 /// Emits a database selector if `db` is not the selected one.
@@ -451,7 +451,7 @@ fn save_head(entry: &Entry, dialect: Dialect, out: &mut Vec<u8>) {
         out.extend_from_slice(&at_ms.to_le_bytes());
     }
     if entry.is_blessed() && dialect == Dialect::Newest {
-        out.push(NOT_EVICTED);
+        out.push(NO_EVICT);
     }
     out.push(type_in(dialect, entry));
     save_string(entry.key(), out);

@@ -52,7 +52,7 @@ const fn arg(name: &'static str, kind: ArgKind) -> Arg {
         multiple: false,
         repeats_token: false,
         children: &[],
-        access: KeyAccess::UNSTATED,
+        access: KeyAccess::DEFAULT,
     }
 }
 
@@ -145,7 +145,7 @@ impl Arg {
     }
 
     /// Returns the minimum number of request arguments that one occurrence takes.
-    pub(super) const fn words(&self) -> i32 {
+    pub(super) const fn min_len(&self) -> i32 {
         let own = match self.kind {
             ArgKind::Token => return 1,
             ArgKind::Block => {
@@ -153,7 +153,7 @@ impl Arg {
                 let mut at = 0;
                 while at < self.children.len() {
                     if !self.children[at].optional {
-                        sum += self.children[at].words();
+                        sum += self.children[at].min_len();
                     }
                     at += 1;
                 }
@@ -163,7 +163,7 @@ impl Arg {
                 let mut least = i32::MAX;
                 let mut at = 0;
                 while at < self.children.len() {
-                    let words = self.children[at].words();
+                    let words = self.children[at].min_len();
                     if words < least {
                         least = words;
                     }
@@ -187,7 +187,7 @@ impl Arg {
                 return true;
             }
             if matches!(self.kind, ArgKind::OneOf)
-                && self.children[at].words() != self.children[0].words()
+                && self.children[at].min_len() != self.children[0].min_len()
             {
                 return true;
             }
@@ -205,7 +205,7 @@ pub(super) const fn arity(args: &[Arg], name_words: i32) -> i32 {
     let mut at = 0;
     while at < args.len() {
         if !args[at].optional {
-            words += args[at].words();
+            words += args[at].min_len();
         }
         varies = varies || args[at].varies();
         at += 1;

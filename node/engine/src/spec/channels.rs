@@ -15,7 +15,7 @@ pub enum Channels {
 
 impl Channels {
     /// Returns the indexes of the channels in a request of `len` arguments.
-    pub fn words(self, len: usize) -> core::ops::Range<usize> {
+    pub fn indexes(self, len: usize) -> core::ops::Range<usize> {
         match self {
             Self::None => 0..0,
             Self::One => 1..len.min(2),

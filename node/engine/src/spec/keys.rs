@@ -12,7 +12,7 @@ pub struct KeyAccess(u16);
 
 impl KeyAccess {
     /// The default: `READ` for a read command, `UPDATE` for a write command.
-    pub const UNSTATED: KeyAccess = KeyAccess(0);
+    pub const DEFAULT: KeyAccess = KeyAccess(0);
     /// Only read, and its value is returned or used.
     pub const READ: KeyAccess = KeyAccess(1 | 16);
     /// Only read, and only its metadata is used.
@@ -75,15 +75,15 @@ impl KeyAccess {
 
 /// How to find the first key of a specification (`begin_search` in Redis).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Begin {
+pub enum BeginSearch {
     /// At this argument. The command name is argument 0.
     Index(usize),
     /// At this argument, unless it is empty. Reported as `index` by `COMMAND INFO`.
-    Selected(usize),
+    IndexUnlessEmpty(usize),
     /// After an option. Reported as `keyword` by `COMMAND INFO`.
-    Keyword(OptionWords),
+    Keyword(KeywordOption),
     /// After an option. Reported as `unknown` by `COMMAND INFO`.
-    Option(OptionWords),
+    Option(KeywordOption),
     /// The key names depend on stored data.
     Unknown,
 }
@@ -91,7 +91,7 @@ pub enum Begin {
 /// An option that may come anywhere among others. It is located as the handler parses it: the
 /// arguments of other options are skipped, whatever they spell.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct OptionWords {
+pub struct KeywordOption {
     /// The option's keyword.
     pub word: &'static str,
     /// Index of the first argument that can be an option.
@@ -102,26 +102,26 @@ pub struct OptionWords {
     pub others: &'static [(&'static str, usize)],
 }
 
-impl OptionWords {
+impl KeywordOption {
     /// An option that may come first.
     pub const fn new(
         word: &'static str,
         from: usize,
         others: &'static [(&'static str, usize)],
     ) -> Self {
-        OptionWords { word, from, earliest: from, others }
+        KeywordOption { word, from, earliest: from, others }
     }
 
     /// Returns the index after the option. The last occurrence wins, unless the option `ends` the
     /// option list.
     fn find<'a>(
         &self,
-        words: usize,
+        arg_count: usize,
         word: impl Fn(usize) -> &'a [u8],
         ends: bool,
     ) -> Option<usize> {
         let (mut found, mut at) = (None, self.from);
-        while at < words {
+        while at < arg_count {
             let is = |name: &str| word(at).eq_ignore_ascii_case(name.as_bytes());
             if is(self.word) {
                 found = Some(at + 1);
@@ -140,7 +140,7 @@ impl OptionWords {
 
 /// How to find the remaining keys of a specification (`find_keys` in Redis).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Find {
+pub enum FindKeys {
     /// Every `step`th argument up to `last`, relative to the first key. A negative `last` counts
     /// from the end (-1 is the last argument). With `limit` 2, only the first half of the remaining
     /// arguments.
@@ -165,8 +165,8 @@ pub enum Find {
 /// One key specification.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct KeySpec {
-    pub begin: Begin,
-    pub find: Find,
+    pub begin: BeginSearch,
+    pub find: FindKeys,
     /// What the command does with these keys.
     pub access: KeyAccess,
 }
@@ -175,44 +175,44 @@ impl KeySpec {
     /// One key at a fixed index.
     pub const fn single(index: usize) -> KeySpec {
         KeySpec {
-            begin: Begin::Index(index),
-            find: Find::Range { last: 0, step: 1, limit: 0 },
-            access: KeyAccess::UNSTATED,
+            begin: BeginSearch::Index(index),
+            find: FindKeys::Range { last: 0, step: 1, limit: 0 },
+            access: KeyAccess::DEFAULT,
         }
     }
 
     /// A `numkeys` argument at a fixed index, followed by the keys.
     pub const fn counted(index: usize) -> KeySpec {
         KeySpec {
-            begin: Begin::Index(index),
-            find: Find::Count { first: 1, step: 1 },
-            access: KeyAccess::UNSTATED,
+            begin: BeginSearch::Index(index),
+            find: FindKeys::Count { first: 1, step: 1 },
+            access: KeyAccess::DEFAULT,
         }
     }
 
     /// One key after an option.
-    pub const fn behind(option: OptionWords) -> KeySpec {
+    pub const fn after_option(option: KeywordOption) -> KeySpec {
         KeySpec {
-            begin: Begin::Keyword(option),
-            find: Find::Range { last: 0, step: 1, limit: 0 },
-            access: KeyAccess::UNSTATED,
+            begin: BeginSearch::Keyword(option),
+            find: FindKeys::Range { last: 0, step: 1, limit: 0 },
+            access: KeyAccess::DEFAULT,
         }
     }
 
     /// One key at a fixed index, unless that argument is empty.
-    pub const fn selected(index: usize) -> KeySpec {
-        KeySpec { begin: Begin::Selected(index), ..KeySpec::single(index) }
+    pub const fn single_unless_empty(index: usize) -> KeySpec {
+        KeySpec { begin: BeginSearch::IndexUnlessEmpty(index), ..KeySpec::single(index) }
     }
 
     /// All arguments after an option.
-    pub const fn all_behind(option: OptionWords) -> KeySpec {
-        let find = Find::Range { last: -1, step: 1, limit: 0 };
-        KeySpec { begin: Begin::Keyword(option), find, access: KeyAccess::UNSTATED }
+    pub const fn all_after_option(option: KeywordOption) -> KeySpec {
+        let find = FindKeys::Range { last: -1, step: 1, limit: 0 };
+        KeySpec { begin: BeginSearch::Keyword(option), find, access: KeyAccess::DEFAULT }
     }
 
     /// Keys whose names derive from the data.
     pub const fn unknown() -> KeySpec {
-        KeySpec { begin: Begin::Unknown, ..KeySpec::single(0) }
+        KeySpec { begin: BeginSearch::Unknown, ..KeySpec::single(0) }
     }
 
     /// States what the command does with these keys.
@@ -229,11 +229,11 @@ impl KeySpec {
     /// Returns [`KeysError`] if `numkeys` is not a valid count or exceeds the request.
     pub fn find_in<'a>(
         &self,
-        words: usize,
+        arg_count: usize,
         word: impl Fn(usize) -> &'a [u8],
         found: &mut Vec<usize>,
     ) -> Result<(), KeysError> {
-        found.extend(self.locate(words, word)?);
+        found.extend(self.locate(arg_count, word)?);
         Ok(())
     }
 
@@ -243,54 +243,54 @@ impl KeySpec {
     /// As [`KeySpec::find_in`].
     pub(crate) fn locate<'a>(
         &self,
-        words: usize,
+        arg_count: usize,
         word: impl Fn(usize) -> &'a [u8],
-    ) -> Result<KeyWords, KeysError> {
+    ) -> Result<KeyIndexes, KeysError> {
         let start = match self.begin {
-            Begin::Selected(index) if index < words && word(index).is_empty() => None,
-            Begin::Index(index) | Begin::Selected(index) => Some(index),
-            Begin::Keyword(option) | Begin::Option(option) => {
-                option.find(words, &word, matches!(self.find, Find::Range { last: -1, .. }))
+            BeginSearch::IndexUnlessEmpty(index) if index < arg_count && word(index).is_empty() => None,
+            BeginSearch::Index(index) | BeginSearch::IndexUnlessEmpty(index) => Some(index),
+            BeginSearch::Keyword(option) | BeginSearch::Option(option) => {
+                option.find(arg_count, &word, matches!(self.find, FindKeys::Range { last: -1, .. }))
             }
-            Begin::Unknown => None,
+            BeginSearch::Unknown => None,
         };
-        let Some(start) = start.filter(|start| *start < words) else {
-            return Ok(KeyWords { next: 0, end: 0, step: 1 });
+        let Some(start) = start.filter(|start| *start < arg_count) else {
+            return Ok(KeyIndexes { next: 0, end: 0, step: 1 });
         };
         match self.find {
-            Find::Range { last, step, limit } => {
+            FindKeys::Range { last, step, limit } => {
                 let last = match (last, limit) {
                     (0.., _) => start + last as usize,
-                    (-1, 2..) => start + (words - start) / limit - 1,
-                    (negative, _) => words - negative.unsigned_abs() as usize,
+                    (-1, 2..) => start + (arg_count - start) / limit - 1,
+                    (negative, _) => arg_count - negative.unsigned_abs() as usize,
                 };
-                Ok(KeyWords { next: start, end: words.min(last + 1), step })
+                Ok(KeyIndexes { next: start, end: arg_count.min(last + 1), step })
             }
-            Find::Count { first, step } => {
+            FindKeys::Count { first, step } => {
                 let count = quoris_resp::parse_i64(word(start)).ok_or(KeysError)?;
                 let count = usize::try_from(count).map_err(|_| KeysError)?;
                 let end = count.checked_mul(step).and_then(|n| n.checked_add(start + first));
-                let end = end.filter(|end| *end <= words).ok_or(KeysError)?;
-                Ok(KeyWords { next: start + first, end, step })
+                let end = end.filter(|end| *end <= arg_count).ok_or(KeysError)?;
+                Ok(KeyIndexes { next: start + first, end, step })
             }
         }
     }
 }
 
 /// Iterates over the argument indexes of one specification's keys.
-pub(crate) struct KeyWords {
+pub(crate) struct KeyIndexes {
     next: usize,
     end: usize,
     step: usize,
 }
 
-impl KeyWords {
+impl KeyIndexes {
     pub(crate) fn contains(&self, word: usize) -> bool {
         (self.next..self.end).contains(&word) && (word - self.next).is_multiple_of(self.step)
     }
 }
 
-impl Iterator for KeyWords {
+impl Iterator for KeyIndexes {
     type Item = usize;
 
     fn next(&mut self) -> Option<usize> {
@@ -321,12 +321,12 @@ pub(super) const fn derive_from(args: &[Arg], mut position: usize) -> [Option<Ke
         if matches!(arg.kind, ArgKind::Key) && arg.token.is_none() {
             let mut spec = KeySpec::single(position).access(arg.access);
             if arg.multiple && counts {
-                spec.begin = Begin::Index(position - 1);
-                spec.find = Find::Count { first: 1, step: 1 };
+                spec.begin = BeginSearch::Index(position - 1);
+                spec.find = FindKeys::Count { first: 1, step: 1 };
             } else if arg.multiple {
                 // Arguments after the repeated one are counted from the end (BLPOP's timeout).
-                let behind = words_of(args, at + 1);
-                spec.find = Find::Range { last: -1 - behind, step: 1, limit: 0 };
+                let trailing = required_len(args, at + 1);
+                spec.find = FindKeys::Range { last: -1 - trailing, step: 1, limit: 0 };
             }
             specs[next] = Some(spec);
             next += 1;
@@ -335,27 +335,27 @@ pub(super) const fn derive_from(args: &[Arg], mut position: usize) -> [Option<Ke
             && matches!(arg.children[0].kind, ArgKind::Key)
         {
             let mut spec = KeySpec::single(position).access(arg.children[0].access);
-            spec.find = Find::Range { last: -1, step: arg.children.len(), limit: 0 };
+            spec.find = FindKeys::Range { last: -1, step: arg.children.len(), limit: 0 };
             specs[next] = Some(spec);
             next += 1;
         }
         if arg.optional || arg.multiple {
             break;
         }
-        position += arg.words() as usize;
+        position += arg.min_len() as usize;
         at += 1;
     }
     specs
 }
 
-const fn words_of(args: &[Arg], from: usize) -> i32 {
-    let mut words = 0;
+const fn required_len(args: &[Arg], from: usize) -> i32 {
+    let mut arg_count = 0;
     let mut at = from;
     while at < args.len() {
         if !args[at].optional {
-            words += args[at].words();
+            arg_count += args[at].min_len();
         }
         at += 1;
     }
-    words
+    arg_count
 }

@@ -14,7 +14,7 @@ pub use argument::{
 };
 pub use channels::Channels;
 pub use flags::{Categories, Flags, Group};
-pub use keys::{Begin, Find, KeyAccess, KeySpec, KeysError, OptionWords};
+pub use keys::{BeginSearch, FindKeys, KeyAccess, KeySpec, KeysError, KeywordOption};
 
 use crate::growth::Growth;
 
@@ -47,7 +47,7 @@ pub struct Spec {
     pub tips: &'static [&'static str],
     /// The engine version that introduced this write command, or 0. It must not be proposed
     /// earlier, because a replica stops on an unknown command. See [`crate::version`].
-    pub revision: u32,
+    pub min_engine_version: u32,
     /// One sentence on how the command differs from Redis, or empty.
     pub differs: &'static str,
     /// How much memory a write can allocate.
@@ -78,7 +78,7 @@ impl Spec {
             channels: Channels::None,
             arity: 1,
             tips: &[],
-            revision: 0,
+            min_engine_version: 0,
             differs: "",
             growth: Growth::Proportional,
         }
@@ -158,25 +158,25 @@ impl Spec {
 
     /// Declares the engine version that introduced the command.
     #[must_use]
-    pub const fn revision(mut self, revision: u32) -> Spec {
-        self.revision = revision;
+    pub const fn min_engine_version(mut self, version: u32) -> Spec {
+        self.min_engine_version = version;
         self
     }
 
     /// Documents a difference from Redis.
     #[must_use]
-    pub const fn differs(mut self, differs: &'static str) -> Spec {
-        self.differs = differs;
+    pub const fn differs(mut self, note: &'static str) -> Spec {
+        self.differs = note;
         self
     }
 
     /// Returns whether `arg_count` arguments, including the name, satisfy the arity.
     #[inline]
-    pub const fn accepts(&self, words: usize) -> bool {
+    pub const fn accepts(&self, arg_count: usize) -> bool {
         if self.arity >= 0 {
-            words == self.arity as usize
+            arg_count == self.arity as usize
         } else {
-            words >= self.arity.unsigned_abs() as usize
+            arg_count >= self.arity.unsigned_abs() as usize
         }
     }
 }

@@ -28,14 +28,14 @@ const ENDS_BYTES: usize = 2 * CHUNK_RECORDS;
 /// Maximum size in bytes of a record stored inline.
 const PACKED_MAX: usize = 256;
 /// Flag in the end offset of an external record. Offsets never reach it: 64 + 32 * 256 bytes.
-const ELSEWHERE: u16 = 1 << 15;
+const EXTERNAL: u16 = 1 << 15;
 
 /// Variable-length byte records, addressed by index.
 #[derive(Clone, Debug, Default)]
 pub(in crate::types) struct Records {
     chunks: Segments<Chunk>,
     /// Separately allocated records. Usually absent.
-    long: Option<Box<Long>>,
+    long: Option<Box<LongRecords>>,
     len: usize,
 }
 
@@ -50,8 +50,8 @@ impl Records {
     pub fn get(&self, at: usize) -> &[u8] {
         let chunk = self.chunks.get(at / CHUNK_RECORDS);
         match chunk.get(at % CHUNK_RECORDS) {
-            Place::Here(range) => &chunk.bytes[range],
-            Place::Elsewhere(number) => self.long().get(number),
+            RecordLocation::Inline(range) => &chunk.bytes[range],
+            RecordLocation::External(number) => self.long().get(number),
         }
     }
 
@@ -59,8 +59,8 @@ impl Records {
     pub fn start_mut<const LEN: usize>(&mut self, at: usize) -> &mut [u8; LEN] {
         let number = at / CHUNK_RECORDS;
         let record = match self.chunks.get(number).get(at % CHUNK_RECORDS) {
-            Place::Here(range) => &mut self.chunks.get_mut(number).bytes[range],
-            Place::Elsewhere(number) => self.long_mut().get_mut(number),
+            RecordLocation::Inline(range) => &mut self.chunks.get_mut(number).bytes[range],
+            RecordLocation::External(number) => self.long_mut().get_mut(number),
         };
         record.first_chunk_mut().expect("the record has at least LEN bytes")
     }
@@ -68,8 +68,8 @@ impl Records {
     /// Appends a record. `write` must append exactly `size` bytes to the buffer it receives.
     #[inline]
     pub fn push(&mut self, size: usize, write: impl FnOnce(&mut Vec<u8>)) {
-        let (number, place) = (self.len / CHUNK_RECORDS, self.len % CHUNK_RECORDS);
-        if place == 0 {
+        let (number, offset) = (self.len / CHUNK_RECORDS, self.len % CHUNK_RECORDS);
+        if offset == 0 {
             self.begin_chunk();
         }
         self.len += 1;
@@ -77,14 +77,14 @@ impl Records {
             let chunk = self.chunks.get_mut(number);
             buffer::reserve(&mut chunk.bytes, size);
             write(&mut chunk.bytes);
-            chunk.set_end(place, chunk.bytes.len() as u16);
+            chunk.set_end(offset, chunk.bytes.len() as u16);
         } else {
             let mut own = Vec::with_capacity(size);
             write(&mut own);
             let long = self.long_mut().add(own.into()).to_le_bytes();
             let chunk = self.chunks.get_mut(number);
             chunk.bytes.extend_from_slice(&long);
-            chunk.set_end(place, chunk.bytes.len() as u16 | ELSEWHERE);
+            chunk.set_end(offset, chunk.bytes.len() as u16 | EXTERNAL);
         }
     }
 
@@ -95,7 +95,7 @@ impl Records {
 
     /// Stores a record at a vacated index.
     pub fn fill(&mut self, at: usize, record: Vec<u8>) {
-        self.store(at, Loose::of(record));
+        self.store(at, OwnedRecord::of(record));
     }
 
     /// Shrinks the full last chunk and starts a new one with the same capacity.
@@ -113,11 +113,11 @@ impl Records {
 
     /// Replaces all but the first `kept` bytes of record `at`.
     pub fn replace_tail(&mut self, at: usize, kept: usize, tail: &Encoded<'_>) {
-        let place = at % CHUNK_RECORDS;
+        let offset = at % CHUNK_RECORDS;
         let chunk = self.chunks.get_mut(at / CHUNK_RECORDS);
         let size = kept + tail.len();
-        if size <= PACKED_MAX && matches!(chunk.get(place), Place::Here(_)) {
-            tail.write(&mut chunk.resize(place, size)[kept..]);
+        if size <= PACKED_MAX && matches!(chunk.get(offset), RecordLocation::Inline(_)) {
+            tail.write(&mut chunk.resize(offset, size)[kept..]);
         } else {
             let mut own = Vec::with_capacity(size);
             own.extend_from_slice(&self.get(at)[..kept]);
@@ -164,15 +164,15 @@ impl Records {
     /// Prefetches record `at`, or the place where it would be appended.
     #[inline]
     pub fn prefetch_record(&self, at: usize) {
-        let (number, place) = (at / CHUNK_RECORDS, at % CHUNK_RECORDS);
+        let (number, offset) = (at / CHUNK_RECORDS, at % CHUNK_RECORDS);
         if number >= self.chunks.len() {
             return;
         }
         let bytes = &self.chunks.get(number).bytes;
         prefetch(bytes.as_ptr());
         // The exact offset is in the first cache line, which has not arrived yet, so estimate it.
-        let last = if at < self.len { CHUNK_RECORDS } else { place.max(1) };
-        let about = ENDS_BYTES + bytes.len().saturating_sub(ENDS_BYTES) * place / last;
+        let last = if at < self.len { CHUNK_RECORDS } else { offset.max(1) };
+        let about = ENDS_BYTES + bytes.len().saturating_sub(ENDS_BYTES) * offset / last;
         prefetch(bytes.as_ptr().wrapping_add(about));
     }
 
@@ -184,73 +184,73 @@ impl Records {
     /// Returns the heap memory used, in bytes.
     pub fn heap_bytes(&self) -> usize {
         let chunks = self.chunks.iter().map(|chunk| chunk.bytes.capacity()).sum::<usize>();
-        let long = self.long.as_ref().map_or(0, |long| size_of::<Long>() + long.heap_bytes());
+        let long = self.long.as_ref().map_or(0, |long| size_of::<LongRecords>() + long.heap_bytes());
         self.chunks.heap_bytes() + chunks + long
     }
 
     /// Estimates the number of allocations, counting one more per 64 KiB of a long record.
-    pub fn pieces(&self) -> usize {
-        self.chunks.len() + self.long.as_ref().map_or(0, |long| long.pieces())
+    pub fn allocation_count(&self) -> usize {
+        self.chunks.len() + self.long.as_ref().map_or(0, |long| long.allocation_count())
     }
 
     /// Removes a record and leaves its index vacant.
-    fn take(&mut self, at: usize) -> Loose {
-        let (chunk, place) = (self.chunks.get_mut(at / CHUNK_RECORDS), at % CHUNK_RECORDS);
-        match chunk.get(place) {
-            Place::Here(range) => {
+    fn take(&mut self, at: usize) -> OwnedRecord {
+        let (chunk, offset) = (self.chunks.get_mut(at / CHUNK_RECORDS), at % CHUNK_RECORDS);
+        match chunk.get(offset) {
+            RecordLocation::Inline(range) => {
                 let record = chunk.bytes[range].to_vec();
-                chunk.resize(place, 0);
-                Loose::Packed(record)
+                chunk.resize(offset, 0);
+                OwnedRecord::Packed(record)
             }
-            Place::Elsewhere(number) => {
-                chunk.resize(place, 0);
+            RecordLocation::External(number) => {
+                chunk.resize(offset, 0);
                 let long = self.long_mut();
                 let record = long.take(number);
                 if long.is_empty() {
                     self.long = None;
                 }
-                Loose::Long(record)
+                OwnedRecord::Long(record)
             }
         }
     }
 
     /// Stores a record at a vacant index.
-    fn store(&mut self, at: usize, record: Loose) {
-        let (number, place) = (at / CHUNK_RECORDS, at % CHUNK_RECORDS);
+    fn store(&mut self, at: usize, record: OwnedRecord) {
+        let (number, offset) = (at / CHUNK_RECORDS, at % CHUNK_RECORDS);
         match record {
-            Loose::Packed(record) => {
+            OwnedRecord::Packed(record) => {
                 let chunk = self.chunks.get_mut(number);
-                chunk.resize(place, record.len()).copy_from_slice(&record);
+                chunk.resize(offset, record.len()).copy_from_slice(&record);
             }
-            Loose::Long(record) => {
+            OwnedRecord::Long(record) => {
                 let long = self.long_mut().add(record).to_le_bytes();
                 let chunk = self.chunks.get_mut(number);
-                chunk.resize(place, long.len()).copy_from_slice(&long);
-                chunk.set_end(place, chunk.end(place) as u16 | ELSEWHERE);
+                chunk.resize(offset, long.len()).copy_from_slice(&long);
+                chunk.set_end(offset, chunk.end(offset) as u16 | EXTERNAL);
             }
         }
     }
 
-    fn long(&self) -> &Long {
+    fn long(&self) -> &LongRecords {
         self.long.as_ref().expect("an external record exists")
     }
 
-    fn long_mut(&mut self) -> &mut Long {
+    fn long_mut(&mut self) -> &mut LongRecords {
         self.long.get_or_insert_default()
     }
 }
 
 /// A record that is not stored in a chunk at the moment.
-enum Loose {
+enum OwnedRecord {
     /// Short enough to be stored inline.
     Packed(Vec<u8>),
     /// Separately allocated.
     Long(Arc<[u8]>),
 }
 
-impl Loose {
-    fn of(record: Vec<u8>) -> Loose {
-        if record.len() <= PACKED_MAX { Loose::Packed(record) } else { Loose::Long(record.into()) }
+impl OwnedRecord {
+    fn of(record: Vec<u8>) -> OwnedRecord {
+        if record.len() <= PACKED_MAX { OwnedRecord::Packed(record) } else { OwnedRecord::Long(record.into()) }
     }
 }
 
@@ -261,52 +261,52 @@ struct Chunk {
 }
 
 /// Where a record is.
-enum Place {
+enum RecordLocation {
     /// In the chunk.
-    Here(Range<usize>),
+    Inline(Range<usize>),
     /// In `LongRecords`, under this number.
-    Elsewhere(u32),
+    External(u32),
 }
 
 impl Chunk {
     #[inline]
-    fn raw_end(&self, place: usize) -> u16 {
-        u16::from_le_bytes([self.bytes[2 * place], self.bytes[2 * place + 1]])
+    fn raw_end(&self, offset: usize) -> u16 {
+        u16::from_le_bytes([self.bytes[2 * offset], self.bytes[2 * offset + 1]])
     }
 
     #[inline]
-    fn end(&self, place: usize) -> usize {
-        usize::from(self.raw_end(place) & !ELSEWHERE)
+    fn end(&self, offset: usize) -> usize {
+        usize::from(self.raw_end(offset) & !EXTERNAL)
     }
 
-    fn set_end(&mut self, place: usize, end: u16) {
-        self.bytes[2 * place..][..2].copy_from_slice(&end.to_le_bytes());
-    }
-
-    #[inline]
-    fn range(&self, place: usize) -> Range<usize> {
-        let start = if place == 0 { ENDS_BYTES } else { self.end(place - 1) };
-        start..self.end(place)
+    fn set_end(&mut self, offset: usize, end: u16) {
+        self.bytes[2 * offset..][..2].copy_from_slice(&end.to_le_bytes());
     }
 
     #[inline]
-    fn get(&self, place: usize) -> Place {
-        let range = self.range(place);
-        if self.raw_end(place) & ELSEWHERE == 0 {
-            return Place::Here(range);
+    fn range(&self, offset: usize) -> Range<usize> {
+        let start = if offset == 0 { ENDS_BYTES } else { self.end(offset - 1) };
+        start..self.end(offset)
+    }
+
+    #[inline]
+    fn get(&self, offset: usize) -> RecordLocation {
+        let range = self.range(offset);
+        if self.raw_end(offset) & EXTERNAL == 0 {
+            return RecordLocation::Inline(range);
         }
         let number = self.bytes[range].try_into().expect("a number has four bytes");
-        Place::Elsewhere(u32::from_le_bytes(number))
+        RecordLocation::External(u32::from_le_bytes(number))
     }
 
     /// Resizes a record to `size` inline bytes and returns them.
-    fn resize(&mut self, place: usize, size: usize) -> &mut [u8] {
-        let range = self.range(place);
-        self.set_end(place, (range.start + size) as u16);
+    fn resize(&mut self, offset: usize, size: usize) -> &mut [u8] {
+        let range = self.range(offset);
+        self.set_end(offset, (range.start + size) as u16);
         let change = (size as u16).wrapping_sub(range.len() as u16);
         if change != 0 {
             // The end offsets of unused records change too, but they are rewritten before use.
-            for end in self.bytes[2 * place + 2..ENDS_BYTES].chunks_exact_mut(2) {
+            for end in self.bytes[2 * offset + 2..ENDS_BYTES].chunks_exact_mut(2) {
                 let moved = u16::from_le_bytes([end[0], end[1]]).wrapping_add(change);
                 end.copy_from_slice(&moved.to_le_bytes());
             }
@@ -317,12 +317,12 @@ impl Chunk {
 
 /// Separately allocated records, with a free list of numbers.
 #[derive(Clone, Debug, Default)]
-struct Long {
+struct LongRecords {
     records: Segments<Option<Arc<[u8]>>>,
     free: Segments<u32>,
 }
 
-impl Long {
+impl LongRecords {
     fn get(&self, number: u32) -> &[u8] {
         self.records.get(number as usize).as_ref().expect("a number in use has a record")
     }
@@ -356,7 +356,7 @@ impl Long {
     }
 
     /// Examines only the first records. With more, their count alone is large enough.
-    fn pieces(&self) -> usize {
+    fn allocation_count(&self) -> usize {
         let looked_at = self.records.iter().flatten().take(1024);
         self.records.len() + looked_at.map(|record| record.len() >> 16).sum::<usize>()
     }

@@ -6,8 +6,8 @@ use core::fmt::Debug;
 /// them to [`WriteCx::discard`](crate::WriteCx::discard).
 pub trait Removed: Debug + Send + 'static {
     /// Estimates the number of allocations to free.
-    fn pieces(&self) -> usize;
+    fn allocation_count(&self) -> usize;
 }
 
 /// Freeing this many bytes costs about as much as one more allocation, because pages are released.
-pub(crate) const PIECE_BYTES: usize = 1 << 16;
+pub(crate) const BYTES_PER_ALLOCATION: usize = 1 << 16;

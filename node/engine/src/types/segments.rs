@@ -123,18 +123,18 @@ impl<T: Clone> Segments<T> {
 mod tests {
     use super::*;
 
-    fn places(segments: &Segments<usize>) -> Vec<*const usize> {
+    fn addresses(segments: &Segments<usize>) -> Vec<*const usize> {
         segments.iter().map(core::ptr::from_ref).collect()
     }
 
     #[test]
-    fn items_keep_their_numbers_and_full_segments_their_places() {
+    fn push_moves_at_most_one_segment() {
         let mut segments = Segments::default();
         let mut before = Vec::new();
         for n in 0..5 * SEGMENT + 7 {
             segments.push(n);
             assert_eq!((segments.len(), *segments.get(n)), (n + 1, n));
-            let after = places(&segments);
+            let after = addresses(&segments);
             let moved = before.iter().zip(&after).filter(|(old, new)| old != new).count();
             assert!(moved <= SEGMENT, "{moved} moved for number {n}");
             before = after;
@@ -149,12 +149,12 @@ mod tests {
     }
 
     #[test]
-    fn a_copy_stays_as_it_was_and_costs_what_changes() {
+    fn clone_is_copy_on_write() {
         let mut segments = Segments::default();
         (0..10 * SEGMENT).for_each(|n| segments.push(n));
         let copy = segments.clone();
         let shared = |segments: &Segments<usize>| {
-            let places = places(&copy).into_iter().zip(places(segments));
+            let places = addresses(&copy).into_iter().zip(addresses(segments));
             places.filter(|(one, other)| one == other).count()
         };
         assert_eq!(shared(&segments), 9 * SEGMENT, "all but the tail");

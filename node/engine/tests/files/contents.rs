@@ -7,7 +7,7 @@ use quoris_engine::Rng;
 use crate::support::reply::{Reply, quote};
 
 /// Sends a command and returns its reply.
-pub type Ask<'a> = &'a mut dyn FnMut(&[&[u8]]) -> Reply;
+pub type Client<'a> = &'a mut dyn FnMut(&[&[u8]]) -> Reply;
 
 /// An expiration time far in the future, in Unix milliseconds.
 const FAR_MS: u64 = 9_000_000_000_000;
@@ -35,125 +35,125 @@ fn text(rng: &mut Rng) -> Vec<u8> {
     }
 }
 
-fn tell(ask: Ask<'_>, words: &[&[u8]]) {
-    let reply = ask(words);
+fn run_ok(client: Client<'_>, words: &[&[u8]]) {
+    let reply = client(words);
     let shown: Vec<String> = words.iter().take(3).map(|word| quote(word)).collect();
     assert!(!matches!(reply, Reply::Error(_)), "{}: {reply:?}", shown.join(" "));
 }
 
 /// Fills two databases. Hash fields get a TTL only with `fields_expire`.
-pub fn fill(rng: &mut Rng, fields_expire: bool, ask: Ask<'_>) {
+pub fn fill(rng: &mut Rng, fields_expire: bool, client: Client<'_>) {
     for db in [b"0", b"3"] {
-        tell(ask, &[b"SELECT", db]);
+        run_ok(client, &[b"SELECT", db]);
         for size in SIZES {
             for kind in ["string", "list", "set", "integers", "hash", "zset", "stream"] {
                 let key = format!("{kind}:{size}").into_bytes();
-                collection(kind, &key, 1 + rng.below(size), rng, ask);
+                collection(kind, &key, 1 + rng.below(size), rng, client);
                 if rng.below(3) == 0 {
                     let at_ms = (FAR_MS + rng.below(1000) as u64).to_string();
-                    tell(ask, &[b"PEXPIREAT", &key, at_ms.as_bytes()]);
+                    run_ok(client, &[b"PEXPIREAT", &key, at_ms.as_bytes()]);
                 }
                 if fields_expire && kind == "hash" && rng.below(2) == 0 {
-                    let Reply::Array(fields) = ask(&[b"HKEYS", &key]) else { panic!("fields") };
+                    let Reply::Array(fields) = client(&[b"HKEYS", &key]) else { panic!("fields") };
                     for field in fields.iter().step_by(3) {
                         let Reply::Bulk(field) = field else { panic!("a field") };
                         let at_ms = (FAR_MS + rng.below(1000) as u64).to_string();
                         let at_ms = at_ms.as_bytes();
-                        tell(ask, &[b"HPEXPIREAT", &key, at_ms, b"FIELDS", b"1", field]);
+                        run_ok(client, &[b"HPEXPIREAT", &key, at_ms, b"FIELDS", b"1", field]);
                     }
                 }
             }
         }
     }
-    tell(ask, &[b"SELECT", b"0"]);
+    run_ok(client, &[b"SELECT", b"0"]);
 }
 
-fn collection(kind: &str, key: &[u8], size: usize, rng: &mut Rng, ask: Ask<'_>) {
+fn collection(kind: &str, key: &[u8], size: usize, rng: &mut Rng, client: Client<'_>) {
     for n in 0..size {
         let (one, other) = (text(rng), text(rng));
         let score = format!("{}", rng.below(1000) as f64 / 8.0 - 20.0);
         match kind {
-            "string" if rng.below(3) == 0 => tell(ask, &[b"APPEND", key, &one]),
-            "string" => tell(ask, &[b"SET", key, &one]),
-            "list" => tell(ask, &[b"RPUSH", key, &one]),
-            "set" => tell(ask, &[b"SADD", key, &one]),
+            "string" if rng.below(3) == 0 => run_ok(client, &[b"APPEND", key, &one]),
+            "string" => run_ok(client, &[b"SET", key, &one]),
+            "list" => run_ok(client, &[b"RPUSH", key, &one]),
+            "set" => run_ok(client, &[b"SADD", key, &one]),
             "integers" => {
                 let wide = if n < size / 2 { 8 } else { 1 << 40 };
-                tell(ask, &[b"SADD", key, rng.below(100 * wide).to_string().as_bytes()]);
+                run_ok(client, &[b"SADD", key, rng.below(100 * wide).to_string().as_bytes()]);
             }
-            "hash" => tell(ask, &[b"HSET", key, &one, &other]),
-            "zset" => tell(ask, &[b"ZADD", key, score.as_bytes(), &one]),
-            _ => stream(key, n, &one, &other, rng, ask),
+            "hash" => run_ok(client, &[b"HSET", key, &one, &other]),
+            "zset" => run_ok(client, &[b"ZADD", key, score.as_bytes(), &one]),
+            _ => stream(key, n, &one, &other, rng, client),
         }
     }
 }
 
-fn stream(key: &[u8], n: usize, one: &[u8], other: &[u8], rng: &mut Rng, ask: Ask<'_>) {
+fn stream(key: &[u8], n: usize, one: &[u8], other: &[u8], rng: &mut Rng, client: Client<'_>) {
     let id = format!("{}-{}", 1000 + n, rng.below(3));
     match rng.below(3) {
-        0 => tell(ask, &[b"XADD", key, id.as_bytes(), b"field", one]),
-        1 => tell(ask, &[b"XADD", key, id.as_bytes(), b"field", one, b"other", other]),
-        _ => tell(ask, &[b"XADD", key, id.as_bytes(), other, one]),
+        0 => run_ok(client, &[b"XADD", key, id.as_bytes(), b"field", one]),
+        1 => run_ok(client, &[b"XADD", key, id.as_bytes(), b"field", one, b"other", other]),
+        _ => run_ok(client, &[b"XADD", key, id.as_bytes(), other, one]),
     }
     if n == 3 {
-        tell(ask, &[b"XGROUP", b"CREATE", key, b"readers", b"0"]);
-        tell(ask, &[b"XGROUP", b"CREATE", key, b"idle", b"$"]);
+        run_ok(client, &[b"XGROUP", b"CREATE", key, b"readers", b"0"]);
+        run_ok(client, &[b"XGROUP", b"CREATE", key, b"idle", b"$"]);
     }
     if n > 3 && rng.below(10) == 0 {
         let consumer = [b"anne", b"carl"][rng.below(2)];
         let read: [&[u8]; 9] =
             [b"XREADGROUP", b"GROUP", b"readers", consumer, b"COUNT", b"5", b"STREAMS", key, b">"];
-        tell(ask, &read);
-        tell(ask, &[b"XDEL", key, id.as_bytes()]);
+        run_ok(client, &read);
+        run_ok(client, &[b"XDEL", key, id.as_bytes()]);
         let acknowledged = format!("{}-0", 1000 + rng.below(n));
-        tell(ask, &[b"XACK", key, b"readers", acknowledged.as_bytes()]);
+        run_ok(client, &[b"XACK", key, b"readers", acknowledged.as_bytes()]);
     }
 }
 
 /// Returns the type, expiration time and contents of every key in both databases.
-pub fn describe(fields_expire: bool, ask: Ask<'_>) -> BTreeMap<String, Vec<String>> {
+pub fn describe(fields_expire: bool, client: Client<'_>) -> BTreeMap<String, Vec<String>> {
     let mut found = BTreeMap::new();
     for db in ["0", "3"] {
-        tell(ask, &[b"SELECT", db.as_bytes()]);
-        let Reply::Array(keys) = ask(&[b"KEYS", b"*"]) else { panic!("KEYS returns an array") };
+        run_ok(client, &[b"SELECT", db.as_bytes()]);
+        let Reply::Array(keys) = client(&[b"KEYS", b"*"]) else { panic!("KEYS returns an array") };
         for key in keys {
             let Reply::Bulk(key) = key else { panic!("a key is a string") };
-            let answers = questions(&key, fields_expire, ask);
-            found.insert(format!("{db} {}", quote(&key)), answers);
+            let values = describe_key(&key, fields_expire, client);
+            found.insert(format!("{db} {}", quote(&key)), values);
         }
     }
-    tell(ask, &[b"SELECT", b"0"]);
+    run_ok(client, &[b"SELECT", b"0"]);
     found
 }
 
-fn questions(key: &[u8], fields_expire: bool, ask: Ask<'_>) -> Vec<String> {
-    let Reply::Simple(kind) = ask(&[b"TYPE", key]) else { panic!("TYPE returns a simple string") };
-    let expiry = ask(&[b"PEXPIRETIME", key]);
+fn describe_key(key: &[u8], fields_expire: bool, client: Client<'_>) -> Vec<String> {
+    let Reply::Simple(kind) = client(&[b"TYPE", key]) else { panic!("TYPE returns a simple string") };
+    let expiry = client(&[b"PEXPIRETIME", key]);
     let replies = match &*kind {
-        "string" => vec![ask(&[b"GET", key])],
-        "list" => vec![ask(&[b"LRANGE", key, b"0", b"-1"])],
-        "set" => vec![ask(&[b"SMEMBERS", key]).sorted()],
-        "zset" => vec![ask(&[b"ZRANGE", key, b"0", b"-1", b"WITHSCORES"])],
+        "string" => vec![client(&[b"GET", key])],
+        "list" => vec![client(&[b"LRANGE", key, b"0", b"-1"])],
+        "set" => vec![client(&[b"SMEMBERS", key]).sorted()],
+        "zset" => vec![client(&[b"ZRANGE", key, b"0", b"-1", b"WITHSCORES"])],
         "hash" => {
-            let Reply::Array(pairs) = ask(&[b"HGETALL", key]) else { panic!("fields and values") };
+            let Reply::Array(pairs) = client(&[b"HGETALL", key]) else { panic!("fields and values") };
             let mut pairs: Vec<Reply> =
                 pairs.chunks(2).map(|pair| Reply::Array(pair.to_vec())).collect();
             if fields_expire {
                 for pair in &mut pairs {
                     let Reply::Array(pair) = pair else { unreachable!() };
                     let Reply::Bulk(field) = &pair[0] else { panic!("a field") };
-                    pair.push(ask(&[b"HPEXPIRETIME", key, b"FIELDS", b"1", field]));
+                    pair.push(client(&[b"HPEXPIRETIME", key, b"FIELDS", b"1", field]));
                 }
             }
             vec![Reply::Array(pairs).sorted()]
         }
         _ => {
-            let groups = ask(&[b"XINFO", b"GROUPS", key]);
+            let groups = client(&[b"XINFO", b"GROUPS", key]);
             let pending = match &groups {
-                Reply::Array(groups) if !groups.is_empty() => ask(&[b"XPENDING", key, b"readers"]),
+                Reply::Array(groups) if !groups.is_empty() => client(&[b"XPENDING", key, b"readers"]),
                 _ => Reply::Null,
             };
-            vec![ask(&[b"XRANGE", key, b"-", b"+"]), groups, pending]
+            vec![client(&[b"XRANGE", key, b"-", b"+"]), groups, pending]
         }
     };
     let kind = Reply::Simple(kind);

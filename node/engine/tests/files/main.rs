@@ -14,7 +14,7 @@ use std::collections::BTreeMap;
 use contents::{describe, fill};
 use quoris_engine::snapshot::Loader;
 use quoris_engine::{Engine, RdbError, Rng, Seeds};
-use support::server::{Make, Server};
+use support::server::{Product, Server};
 use support::session::Session;
 
 /// Settings under which no, some, or nearly all collections use a compact encoding.
@@ -62,50 +62,50 @@ fn assert_same(
 }
 
 fn load(file: &[u8]) -> Result<Engine, RdbError> {
-    let mut loader = Loader::of_file(Seeds { hash: [5; 16] });
-    file.chunks(5003).try_for_each(|piece| loader.take(piece))?;
+    let mut loader = Loader::for_rdb_file(Seeds { hash: [5; 16] });
+    file.chunks(5003).try_for_each(|chunk| loader.push(chunk))?;
     loader.finish()
 }
 
-fn exchange(make: Make, fields_expire: bool) {
+fn exchange(product: Product, fields_expire: bool) {
     for (nth, settings) in SETTINGS.iter().enumerate() {
         let mut rng = Rng::new(nth as u64 + 1);
-        let Some(mut server) = Server::start(make, settings, None) else { return };
-        fill(&mut rng, fields_expire, &mut |words| server.words(words));
-        let expected = describe(fields_expire, &mut |words| server.words(words));
+        let Some(mut server) = Server::start(product, settings, None) else { return };
+        fill(&mut rng, fields_expire, &mut |words| server.call(words));
+        let expected = describe(fields_expire, &mut |words| server.call(words));
         let mut session = Session::new(1);
         session.engine = load(&server.save()).expect("a file of a real server");
         drop(server);
-        let found = describe(fields_expire, &mut |words| session.words(words));
-        assert_same(&format!("loaded from {make:?}, settings {nth}"), &expected, &found);
+        let found = describe(fields_expire, &mut |words| session.call(words));
+        assert_same(&format!("loaded from {product:?}, settings {nth}"), &expected, &found);
         let file = session.engine.snapshot();
-        for reader in Make::ALL {
-            if fields_expire && reader != make {
+        for reader in Product::ALL {
+            if fields_expire && reader != product {
                 continue;
             }
             let Some(mut server) = Server::start(reader, settings, Some(&file)) else { continue };
-            let found = describe(fields_expire, &mut |words| server.words(words));
-            assert_same(&format!("{make:?} to {reader:?}, settings {nth}"), &expected, &found);
+            let found = describe(fields_expire, &mut |words| server.call(words));
+            assert_same(&format!("{product:?} to {reader:?}, settings {nth}"), &expected, &found);
         }
     }
 }
 
 #[test]
-fn files_of_redis_7_0() {
-    exchange(Make::Redis7, false);
+fn rdb_round_trips_with_redis_7_0() {
+    exchange(Product::Redis7, false);
 }
 
 #[test]
-fn files_of_redis_8() {
-    exchange(Make::Redis8, false);
+fn rdb_round_trips_with_redis_8() {
+    exchange(Product::Redis8, false);
 }
 
 #[test]
-fn files_of_valkey_9() {
-    exchange(Make::Valkey9, false);
+fn rdb_round_trips_with_valkey_9() {
+    exchange(Product::Valkey9, false);
 }
 
 #[test]
-fn files_with_fields_that_expire() {
-    exchange(Make::Redis8, true);
+fn rdb_round_trips_with_field_expiration() {
+    exchange(Product::Redis8, true);
 }

@@ -11,11 +11,11 @@ use super::pair::Pair;
 use super::scripted::unscripted;
 use super::streams;
 use crate::support::reply::Reply;
-use crate::support::server::Make;
+use crate::support::server::Product;
 
 /// How a reply is compared.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum View {
+enum Comparison {
     Exact,
     /// The elements, in any order.
     Unordered,
@@ -45,50 +45,50 @@ enum View {
     /// Everything except the idle times of pending entries.
     Pending,
     /// Everything except times and version-specific fields.
-    Described,
+    StreamInfo,
     /// A stream ID that may come from the real server's clock.
-    Stamped,
+    GeneratedId,
     /// The exact reply. The command also creates the consumer.
-    Met,
+    CreatesConsumer,
 }
 
-fn view(request: &Request) -> View {
+fn comparison_for(request: &Request) -> Comparison {
     let has = |word: &str| request.iter().skip(1).any(|one| is(one, word));
     match String::from_utf8_lossy(&request[0]).to_ascii_lowercase().as_str() {
-        "smembers" | "sinter" | "sunion" | "sdiff" | "hkeys" | "hvals" | "keys" => View::Unordered,
-        "function" if has("dump") => View::Dumped,
-        "function" if has("list") => View::Nested,
-        "hgetall" => View::Pairs,
-        "srandmember" | "hrandfield" | "zrandmember" | "randomkey" => View::Random,
-        "spop" => View::Pop,
-        "scan" | "hscan" | "sscan" | "zscan" => View::Scan,
+        "smembers" | "sinter" | "sunion" | "sdiff" | "hkeys" | "hvals" | "keys" => Comparison::Unordered,
+        "function" if has("dump") => Comparison::Dumped,
+        "function" if has("list") => Comparison::Nested,
+        "hgetall" => Comparison::Pairs,
+        "srandmember" | "hrandfield" | "zrandmember" | "randomkey" => Comparison::Random,
+        "spop" => Comparison::Pop,
+        "scan" | "hscan" | "sscan" | "zscan" => Comparison::Scan,
         "ttl" | "pttl" | "expiretime" | "pexpiretime" | "httl" | "hpttl" | "hexpiretime"
-        | "hpexpiretime" => View::Clock,
-        "expire" | "pexpire" if has("gt") => View::Later,
+        | "hpexpiretime" => Comparison::Clock,
+        "expire" | "pexpire" if has("gt") => Comparison::Later,
         // A `BY` pattern without `*` disables sorting.
         "sort" | "sort_ro"
             if request.windows(2).any(|two| is(&two[0], "by") && !two[1].contains(&b'*')) =>
         {
-            View::Count
+            Comparison::Count
         }
-        "xpending" => View::Pending,
-        "xinfo" => View::Described,
-        "xadd" => View::Stamped,
-        "xclaim" | "xautoclaim" | "xreadgroup" => View::Met,
-        "object" if has("encoding") => View::Encoding,
-        "object" if has("idletime") => View::Idle,
+        "xpending" => Comparison::Pending,
+        "xinfo" => Comparison::StreamInfo,
+        "xadd" => Comparison::GeneratedId,
+        "xclaim" | "xautoclaim" | "xreadgroup" => Comparison::CreatesConsumer,
+        "object" if has("encoding") => Comparison::Encoding,
+        "object" if has("idletime") => Comparison::Idle,
         "geosearch"
         | "georadius"
         | "georadiusbymember"
         | "georadius_ro"
         | "georadiusbymember_ro" => {
             if has("count") {
-                View::Count
+                Comparison::Count
             } else {
-                View::Unordered
+                Comparison::Unordered
             }
         }
-        _ => View::Exact,
+        _ => Comparison::Exact,
     }
 }
 
@@ -100,78 +100,78 @@ pub fn is(word: &[u8], name: &str) -> bool {
 /// Returns whether the request may be sent through a script. Excludes requests that need special
 /// comparison, scripting commands, and `OBJECT`, whose replies differ between replicas.
 pub fn may_be_scripted(request: &Request) -> bool {
-    let is_plain = matches!(view(request), View::Exact | View::Unordered | View::Pairs);
+    let is_plain = matches!(comparison_for(request), Comparison::Exact | Comparison::Unordered | Comparison::Pairs);
     let others =
         ["eval", "eval_ro", "evalsha", "evalsha_ro", "script", "function", "fcall", "object"];
     is_plain && !others.iter().any(|name| is(&request[0], name))
 }
 
 /// Returns whether the comparison sends follow-up requests to the real server.
-pub fn leads_on(make: Make, request: &Request) -> bool {
-    match view(request) {
-        View::Scan | View::Pop | View::Later => true,
-        View::Met => make == Make::Redis7,
+pub fn needs_follow_up(product: Product, request: &Request) -> bool {
+    match comparison_for(request) {
+        Comparison::Scan | Comparison::Pop | Comparison::Later => true,
+        Comparison::CreatesConsumer => product == Product::Redis7,
         _ => false,
     }
 }
 
 /// Sends a request to both sides and returns the normalized replies.
-pub fn ask(pair: &mut Pair, request: &Request) -> (Reply, Reply) {
-    let asked = unscripted(request);
-    let view = view(&asked);
-    if view == View::Pop {
+pub fn run_both(pair: &mut Pair, request: &Request) -> (Reply, Reply) {
+    let inner = unscripted(request);
+    let view = comparison_for(&inner);
+    if view == Comparison::Pop {
         return pop(pair, request);
     }
     let theirs = pair.theirs(request);
-    if view == View::Stamped {
-        streams::follow_clock(pair, &theirs);
+    if view == Comparison::GeneratedId {
+        streams::sync_clock(pair, &theirs);
     }
     let ours = pair.ours(request);
-    let name = asked[0].to_ascii_lowercase();
+    let name = inner[0].to_ascii_lowercase();
     let scores = [&b"z"[..], b"bz", b"geo"].iter().any(|start| name.starts_with(start));
-    let (ours, theirs) = if scores { (scored(ours), scored(theirs)) } else { (ours, theirs) };
+    let (ours, theirs) = if scores { (normalize_scores(ours), normalize_scores(theirs)) } else { (ours, theirs) };
     if matches!((&ours, &theirs), (Reply::Error(_), _) | (_, Reply::Error(_))) {
         let is_error = |reply: &Reply| matches!(reply, Reply::Error(_));
-        if pair.make == Make::Valkey9 && is_error(&ours) && is_error(&theirs) {
+        if pair.product == Product::Valkey9 && is_error(&ours) && is_error(&theirs) {
             // Valkey words many errors differently.
             return (theirs.clone(), theirs);
         }
-        return (quoted(ours), quoted(theirs));
+        return (truncate_error(ours), truncate_error(theirs));
     }
     match view {
-        View::Exact | View::Pop | View::Stamped => (masked(ours), masked(theirs)),
-        View::Dumped if matches!((&ours, &theirs), (Reply::Bulk(_), Reply::Bulk(_))) => {
+        Comparison::Exact | Comparison::Pop | Comparison::GeneratedId => (mask_hll_cache(ours), mask_hll_cache(theirs)),
+        Comparison::Dumped if matches!((&ours, &theirs), (Reply::Bulk(_), Reply::Bulk(_))) => {
             (theirs.clone(), theirs)
         }
-        View::Dumped => (ours, theirs),
-        View::Unordered => (ours.sorted(), theirs.sorted()),
-        View::Nested => (unordered(ours), unordered(theirs)),
-        View::Pairs => (paired(ours), paired(theirs)),
-        View::Random => {
-            let ours = checked(pair, request, &ours);
-            (ours, drawn(&theirs, request))
+        Comparison::Dumped => (ours, theirs),
+        Comparison::Unordered => (ours.sorted(), theirs.sorted()),
+        Comparison::Nested => (unordered(ours), unordered(theirs)),
+        Comparison::Pairs => (paired(ours), paired(theirs)),
+        Comparison::Random => {
+            let ours = verify_random(pair, request, &ours);
+            (ours, summarize_random(&theirs, request))
         }
-        View::Scan => {
-            let ours = walked(request, ours, |next| pair.ours(next));
-            (ours, walked(request, theirs, |next| pair.theirs(next)))
+        Comparison::Scan => {
+            let ours = complete_scan(request, ours, |next| pair.ours(next));
+            (ours, complete_scan(request, theirs, |next| pair.theirs(next)))
         }
-        View::Count => (counted(&ours), counted(&theirs)),
-        View::Clock => near(pair, ours, theirs),
-        View::Idle => match (&ours, &theirs) {
+        Comparison::Count => (counted(&ours), counted(&theirs)),
+        Comparison::Clock => near(pair, ours, theirs),
+        Comparison::Idle => match (&ours, &theirs) {
             (Reply::Integer(our), Reply::Integer(their)) if pair.is_close(*our, *their) => {
                 (theirs.clone(), theirs)
             }
             _ => (ours, theirs),
         },
-        View::Later => later(pair, &asked[1], ours, theirs),
-        View::Pending => (streams::idle(ours), streams::idle(theirs)),
-        View::Described => {
-            let described = |reply| streams::described(pair.make, reply);
+        Comparison::Later => later(pair, &inner[1], ours, theirs),
+        Comparison::Pending => (streams::idle(ours), streams::idle(theirs)),
+        Comparison::StreamInfo => {
+            let described = |reply| streams::normalize_info(pair.product, reply);
             (described(ours), described(theirs))
         }
-        View::Met => {
-            if pair.make == Make::Redis7 {
-                streams::meet(pair, request);
+        Comparison::CreatesConsumer => {
+            if pair.product == Product::Redis7 {
+                streams::ensure_consumer(pair, request);
             }
             if request.iter().any(|word| is(word, "claim")) {
                 (streams::claimed(ours), streams::claimed(theirs))
@@ -179,12 +179,12 @@ pub fn ask(pair: &mut Pair, request: &Request) -> (Reply, Reply) {
                 (ours, theirs)
             }
         }
-        View::Encoding => encodings(pair.make, ours, theirs),
+        Comparison::Encoding => encodings(pair.product, ours, theirs),
     }
 }
 
 /// Truncates an error at the first NUL, as C string handling does in Redis.
-fn quoted(reply: Reply) -> Reply {
+fn truncate_error(reply: Reply) -> Reply {
     match reply {
         Reply::Error(text) => {
             Reply::Error(text.split('\0').next().unwrap_or_default().trim_end().into())
@@ -195,7 +195,7 @@ fn quoted(reply: Reply) -> Reply {
 
 /// Zeroes the eight bytes in which a `HyperLogLog` caches its count. `PFCOUNT` does not update them
 /// in Quoris.
-pub fn masked(mut reply: Reply) -> Reply {
+pub fn mask_hll_cache(mut reply: Reply) -> Reply {
     if let Reply::Bulk(bytes) = &mut reply
         && bytes.starts_with(b"HYLL")
         && bytes.len() >= 16
@@ -207,25 +207,25 @@ pub fn masked(mut reply: Reply) -> Reply {
 
 /// Normalizes the formatting of all numbers. Redis 7.0 prints scores with 17 digits, and 7.2 with
 /// as few as needed.
-pub fn scored(reply: Reply) -> Reply {
+pub fn normalize_scores(reply: Reply) -> Reply {
     let number = |text: &[u8]| -> Option<f64> { std::str::from_utf8(text).ok()?.parse().ok() };
     match reply {
         Reply::Bulk(text) => match number(&text) {
-            Some(number) => Reply::Bulk(scored_text(number).into_bytes()),
+            Some(number) => Reply::Bulk(format_score(number).into_bytes()),
             None => Reply::Bulk(text),
         },
         Reply::Double(text) => match number(text.as_bytes()) {
-            Some(number) => Reply::Double(scored_text(number)),
+            Some(number) => Reply::Double(format_score(number)),
             None => Reply::Double(text),
         },
-        Reply::Array(elements) => Reply::Array(elements.into_iter().map(scored).collect()),
+        Reply::Array(elements) => Reply::Array(elements.into_iter().map(normalize_scores).collect()),
         other => other,
     }
 }
 
 /// Rounds to 11 significant digits and drops the sign of zero. The last digits of distances depend
 /// on the math library, and Redis loses the sign of zero in a listpack.
-fn scored_text(number: f64) -> String {
+fn format_score(number: f64) -> String {
     format!("{:.10e}", number + 0.0)
 }
 
@@ -295,18 +295,18 @@ fn later(pair: &mut Pair, key: &[u8], ours: Reply, theirs: Reply) -> (Reply, Rep
 /// Makes two encoding names equal if the difference is expected. Redis 7.0 has no listpack lists or
 /// sets. Redis 8 embeds a short string with its key and expiration time, and reports `raw` if they
 /// are too long together.
-pub fn encodings(make: Make, ours: Reply, theirs: Reply) -> (Reply, Reply) {
+pub fn encodings(product: Product, ours: Reply, theirs: Reply) -> (Reply, Reply) {
     let is = |reply: &Reply, name: &str| *reply == Reply::Bulk(name.into());
-    let differs = match make {
+    let differs = match product {
         // In Redis, `LINSERT` converts the list before it searches for the pivot.
         _ if is(&ours, "listpack") && is(&theirs, "quicklist") => true,
-        Make::Redis7 => is(&ours, "listpack") && is(&theirs, "hashtable"),
+        Product::Redis7 => is(&ours, "listpack") && is(&theirs, "hashtable"),
         // A listpack that once had field TTLs stays `listpackex`.
-        Make::Redis8 if is(&ours, "listpack") => is(&theirs, "listpackex"),
-        Make::Redis8 => is(&ours, "embstr") && is(&theirs, "raw"),
+        Product::Redis8 if is(&ours, "listpack") => is(&theirs, "listpackex"),
+        Product::Redis8 => is(&ours, "embstr") && is(&theirs, "raw"),
         // Valkey has other embedding limits, converts in advance for elements that it then does not
         // add, and does not convert for fields that are already expired.
-        Make::Valkey9 => {
+        Product::Valkey9 => {
             let is_compact = is(&ours, "listpack") || is(&ours, "listpackex");
             (is(&ours, "raw") || is(&ours, "int")) && is(&theirs, "embstr")
                 || is(&ours, "embstr") && is(&theirs, "raw")
@@ -318,7 +318,7 @@ pub fn encodings(make: Make, ours: Reply, theirs: Reply) -> (Reply, Reply) {
 }
 
 /// Reduces a random reply to its guarantees: the count, and no duplicates for a positive count.
-fn drawn(reply: &Reply, request: &Request) -> Reply {
+fn summarize_random(reply: &Reply, request: &Request) -> Reply {
     match reply {
         Reply::Bulk(_) => Reply::Simple("one".into()),
         Reply::Array(elements) => {
@@ -335,7 +335,7 @@ fn drawn(reply: &Reply, request: &Request) -> Reply {
 }
 
 /// Checks that the engine's random picks exist in the collection, and then summarizes them.
-fn checked(pair: &mut Pair, request: &Request, reply: &Reply) -> Reply {
+fn verify_random(pair: &mut Pair, request: &Request, reply: &Reply) -> Reply {
     let key = request.get(1).cloned().unwrap_or_default();
     let all: Request = match String::from_utf8_lossy(&request[0]).to_ascii_lowercase().as_str() {
         "srandmember" => vec![b"SMEMBERS".to_vec(), key],
@@ -347,13 +347,13 @@ fn checked(pair: &mut Pair, request: &Request, reply: &Reply) -> Reply {
     };
     let known = leaves(&pair.ours(&all));
     let known = if is(&request[0], "zrandmember") {
-        known.into_iter().map(scored).collect()
+        known.into_iter().map(normalize_scores).collect()
     } else {
         known
     };
     match leaves(reply).difference(&known).next() {
-        Some(stranger) => stranger.clone(),
-        None => drawn(reply, request),
+        Some(unknown) => unknown.clone(),
+        None => summarize_random(reply, request),
     }
 }
 
@@ -372,7 +372,7 @@ fn leaves(reply: &Reply) -> BTreeSet<Reply> {
 }
 
 /// Continues a scan from the reply `first` to its end and returns all elements.
-fn walked(request: &Request, first: Reply, mut call: impl FnMut(&Request) -> Reply) -> Reply {
+fn complete_scan(request: &Request, first: Reply, mut call: impl FnMut(&Request) -> Reply) -> Reply {
     let cursor_at = if is(&request[0], "scan") { 1 } else { 2 };
     if request[cursor_at] != b"0" {
         // Cursors are not portable between servers.
@@ -387,7 +387,7 @@ fn walked(request: &Request, first: Reply, mut call: impl FnMut(&Request) -> Rep
         let Reply::Array(parts) = &reply else { return reply };
         let [Reply::Bulk(next), Reply::Array(elements)] = &parts[..] else { return reply };
         let elements = Reply::Array(elements.clone());
-        let elements = if is(&request[0], "zscan") { scored(elements) } else { elements };
+        let elements = if is(&request[0], "zscan") { normalize_scores(elements) } else { elements };
         let Reply::Array(elements) = elements else { unreachable!("the reply is an array") };
         found.extend(elements.chunks(width).map(|chunk| Reply::Array(chunk.to_vec())));
         if next == b"0" {
@@ -421,7 +421,7 @@ fn pop(pair: &mut Pair, request: &Request) -> (Reply, Reply) {
     let removed: BTreeSet<Reply> = before.difference(&left).cloned().collect();
     pair.ours(&[vec![b"SREM".to_vec(), key.clone()], taken].concat());
     if !left.is_empty() && 5 * left.len() <= gone.len() {
-        let (ours, theirs) = settled(pair, &copy, &key);
+        let (ours, theirs) = encodings_after_rebuild(pair, &copy, &key);
         // The encoding depends on which members remain: one long member forces a hash table.
         let stays_same = before.difference(&gone).eq(&left);
         if stays_same && ours != theirs {
@@ -443,15 +443,15 @@ fn pop(pair: &mut Pair, request: &Request) -> (Reply, Reply) {
 
 /// Returns the encodings of the engine's copy and the server's set after an `SPOP` that left few
 /// members. Redis rebuilds the set in that case, so this rebuilds it on both sides.
-fn settled(pair: &mut Pair, copy: &[u8], key: &[u8]) -> (Reply, Reply) {
+fn encodings_after_rebuild(pair: &mut Pair, copy: &[u8], key: &[u8]) -> (Reply, Reply) {
     let encoding = |key: &[u8]| vec![b"OBJECT".to_vec(), b"ENCODING".to_vec(), key.to_vec()];
     let (ours, theirs) = (pair.ours(&encoding(copy)), pair.theirs(&encoding(key)));
-    let anew = vec![b"SUNIONSTORE".to_vec(), key.to_vec(), key.to_vec()];
-    pair.ours(&anew);
-    pair.theirs(&anew);
-    match pair.make {
+    let rebuild = vec![b"SUNIONSTORE".to_vec(), key.to_vec(), key.to_vec()];
+    pair.ours(&rebuild);
+    pair.theirs(&rebuild);
+    match pair.product {
         // Redis 7.0 checks only whether the first member is an integer.
-        Make::Redis7 => (theirs.clone(), theirs),
-        make => encodings(make, ours, theirs),
+        Product::Redis7 => (theirs.clone(), theirs),
+        product => encodings(product, ours, theirs),
     }
 }

@@ -51,7 +51,7 @@ enum Piece {
 #[derive(Debug)]
 enum Token {
     Word(Vec<Piece>),
-    Mark(String),
+    Operator(String),
 }
 
 #[derive(Debug)]
@@ -97,8 +97,8 @@ impl Grammar {
     pub fn request(&self, rule: &str, rng: &mut Rng) -> Request {
         let mut words = Vec::new();
         self.expand(&self.0[rule], rng, &mut words);
-        if rng.below(25) == 0 && !self.is_unspoilt(&words[0]) {
-            spoil(&mut words, rng);
+        if rng.below(25) == 0 && !self.is_exempt_from_mutation(&words[0]) {
+            mutate(&mut words, rng);
         }
         if rng.below(12) == 0 {
             words[0].make_ascii_lowercase();
@@ -107,9 +107,9 @@ impl Grammar {
     }
 
     /// Returns whether the command is listed in the rule `unspoilt`.
-    fn is_unspoilt(&self, name: &[u8]) -> bool {
+    fn is_exempt_from_mutation(&self, name: &[u8]) -> bool {
         let Some(Node::Choice(choices)) = self.0.get("unspoilt") else { return false };
-        choices.iter().any(|(_, choice)| holds(choice, name))
+        choices.iter().any(|(_, choice)| contains_literal(choice, name))
     }
 
     fn expand(&self, node: &Node, rng: &mut Rng, out: &mut Request) {
@@ -151,13 +151,13 @@ impl Grammar {
 }
 
 /// Returns whether `name` is one of the literals in `node`.
-fn holds(node: &Node, name: &[u8]) -> bool {
+fn contains_literal(node: &Node, name: &[u8]) -> bool {
     match node {
         Node::Word(pieces) => {
             matches!(&pieces[..], [Piece::Text(text)] if text.eq_ignore_ascii_case(name))
         }
-        Node::Sequence(nodes) => nodes.iter().any(|node| holds(node, name)),
-        Node::Choice(choices) => choices.iter().any(|(_, node)| holds(node, name)),
+        Node::Sequence(nodes) => nodes.iter().any(|node| contains_literal(node, name)),
+        Node::Choice(choices) => choices.iter().any(|(_, node)| contains_literal(node, name)),
         _ => false,
     }
 }
@@ -174,7 +174,7 @@ fn choose<'n>(choices: &'n [(usize, Node)], rng: &mut Rng) -> &'n Node {
 }
 
 /// Drops, duplicates, replaces or appends an argument. Requests with `BLOCK` are left unchanged.
-fn spoil(words: &mut Request, rng: &mut Rng) {
+fn mutate(words: &mut Request, rng: &mut Rng) {
     let at = rng.below(words.len());
     if words.iter().any(|word| word.eq_ignore_ascii_case(b"block")) {
         return;
@@ -233,13 +233,13 @@ impl Parser {
                     }
                     (None, _) => nodes.push(Node::Word(pieces)),
                 },
-                Some(Token::Mark(mark)) if mark == "(" || mark == "[" => {
+                Some(Token::Operator(mark)) if mark == "(" || mark == "[" => {
                     let inner = self.choice();
                     assert!(self.skip(if mark == "(" { ")" } else { "]" }), "unclosed {mark}");
                     let optional = mark == "[";
                     nodes.push(if optional { Node::Optional(inner.into()) } else { inner });
                 }
-                Some(Token::Mark(mark)) if mark == "..." => {
+                Some(Token::Operator(mark)) if mark == "..." => {
                     let node = nodes.pop().expect("something to repeat");
                     nodes.push(Node::Repeated(node.into()));
                 }
@@ -253,7 +253,7 @@ impl Parser {
     }
 
     fn skip(&mut self, wanted: &str) -> bool {
-        let found = matches!(self.tokens.last(), Some(Token::Mark(mark)) if mark == wanted);
+        let found = matches!(self.tokens.last(), Some(Token::Operator(mark)) if mark == wanted);
         if found {
             self.tokens.pop();
         }
@@ -269,7 +269,7 @@ fn tokens(line: &str) -> Vec<Token> {
         let (word, behind) = rest.split_at(end);
         rest = behind.trim_start();
         tokens.push(if ["(", ")", "[", "]", "|", "..."].contains(&word) {
-            Token::Mark(word.into())
+            Token::Operator(word.into())
         } else {
             Token::Word(pieces(word))
         });

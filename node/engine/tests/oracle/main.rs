@@ -26,7 +26,7 @@
 mod support;
 
 mod compare;
-mod following;
+mod replication;
 mod grammar;
 mod pair;
 mod scripted;
@@ -41,7 +41,7 @@ use grammar::{Grammar, Request};
 use pair::{Pair, Profile};
 use quoris_engine::Rng;
 use scripted::scripted;
-use support::server::{Make, Server};
+use support::server::{Product, Server};
 
 /// Number of requests per sequence.
 const REQUESTS: usize = 200;
@@ -50,7 +50,7 @@ const SCRIPTED_ONE_IN: usize = 12;
 /// Default number of sequences.
 const SEEDS: u64 = 8;
 /// Default number of sequences for the replication tests, each of which covers all families.
-const SEEDS_FOLLOWED: u64 = 2;
+const REPLICATION_SEEDS: u64 = 2;
 /// The command families that modify keys.
 const FAMILIES: [&str; 12] = [
     "bitmaps",
@@ -80,11 +80,11 @@ fn rules(family: &str) -> Option<String> {
 }
 
 /// Builds the grammar for a server: the family's rules plus those specific to that server.
-fn grammar(make: Make, family: &str) -> Grammar {
-    let folders: &[&str] = match make {
-        Make::Redis7 => &["redis_7"],
-        Make::Redis8 => &["newer", "redis_8"],
-        Make::Valkey9 => &["newer", "valkey_9"],
+fn grammar(product: Product, family: &str) -> Grammar {
+    let folders: &[&str] = match product {
+        Product::Redis7 => &["redis_7"],
+        Product::Redis8 => &["newer", "redis_8"],
+        Product::Valkey9 => &["newer", "valkey_9"],
     };
     let some = folders.iter().filter_map(|folder| rules(&format!("{folder}/{family}")));
     let all = ["common", family].map(|name| rules(name).expect("every family has its grammar"));
@@ -95,18 +95,18 @@ fn grammar(make: Make, family: &str) -> Grammar {
 /// Runs all seeds against the servers whose names contain the value of `SERVER`.
 fn check(family: &str) {
     let wanted = std::env::var("SERVER").unwrap_or_else(|_| "Redis7".into());
-    let makes = Make::ALL.iter().filter(|make| format!("{make:?}").contains(&wanted));
-    let failed: Vec<String> = makes.filter_map(|make| check_with(*make, family).err()).collect();
+    let products = Product::ALL.iter().filter(|product| format!("{product:?}").contains(&wanted));
+    let failed: Vec<String> = products.filter_map(|product| check_with(*product, family).err()).collect();
     assert!(failed.is_empty(), "{family}: {}", failed.join("; "));
 }
 
 /// Prints each distinct failure after shrinking it. The error lists the failing seeds.
-fn check_with(make: Make, family: &str) -> Result<(), String> {
+fn check_with(product: Product, family: &str) -> Result<(), String> {
     // The smallest allowed value, so that tests reach the limit without using much memory.
     let settings = ["--proto-max-bulk-len", "1048576"];
-    let Some(server) = Server::start(make, &settings, None) else { return Ok(()) };
-    let mut pair = Pair::new(make, server);
-    let grammar = grammar(make, family);
+    let Some(server) = Server::start(product, &settings, None) else { return Ok(()) };
+    let mut pair = Pair::new(product, server);
+    let grammar = grammar(product, family);
     let first = number("FROM").unwrap_or(1);
     let (mut shown, mut failed) = (BTreeSet::new(), Vec::new());
     for seed in first..first + number("SEEDS").unwrap_or(SEEDS) {
@@ -127,143 +127,143 @@ fn check_with(make: Make, family: &str) -> Result<(), String> {
         if shown.len() == SHOWN_MAX {
             continue;
         }
-        let (short, failure) = sequence::shorten(&mut pair, profile, requests, failure);
+        let (short, failure) = sequence::shrink(&mut pair, profile, requests, failure);
         let last = short.last().expect("a failing sequence has a request")[0].to_ascii_lowercase();
         if shown.insert((last, failure.text.clone())) {
-            let typed = sequence::typed(&short);
-            eprintln!("=== {family}, {make:?}, seed {seed}, {profile:?}\n{typed}{}", failure.text);
+            let typed = sequence::format_requests(&short);
+            eprintln!("=== {family}, {product:?}, seed {seed}, {profile:?}\n{typed}{}", failure.text);
         }
     }
-    if failed.is_empty() { Ok(()) } else { Err(format!("{make:?} differs with seeds {failed:?}")) }
+    if failed.is_empty() { Ok(()) } else { Err(format!("{product:?} differs with seeds {failed:?}")) }
 }
 
 #[test]
-fn bitmaps_are_those_of_redis() {
+fn bitmaps_match_redis() {
     check("bitmaps");
 }
 
 #[test]
-fn functions_are_those_of_redis() {
+fn functions_match_redis() {
     check("functions");
 }
 
 #[test]
-fn geo_is_that_of_redis() {
+fn geo_matches_redis() {
     check("geo");
 }
 
 #[test]
-fn hashes_are_those_of_redis() {
+fn hashes_match_redis() {
     check("hashes");
 }
 
 #[test]
-fn hyperloglogs_are_those_of_redis() {
+fn hyperloglogs_match_redis() {
     check("hyperloglogs");
 }
 
 #[test]
-fn keys_are_those_of_redis() {
+fn keys_match_redis() {
     check("keys");
 }
 
 #[test]
-fn lists_are_those_of_redis() {
+fn lists_match_redis() {
     check("lists");
 }
 
 #[test]
-fn scripts_are_those_of_redis() {
+fn scripts_match_redis() {
     check("scripts");
 }
 
 #[test]
-fn sets_are_those_of_redis() {
+fn sets_match_redis() {
     check("sets");
 }
 
 #[test]
-fn sorting_is_that_of_redis() {
+fn sorting_matches_redis() {
     check("sorting");
 }
 
 #[test]
-fn sorted_sets_are_those_of_redis() {
+fn sorted_sets_match_redis() {
     check("sorted_sets");
 }
 
 #[test]
-fn streams_are_those_of_redis() {
+fn streams_match_redis() {
     check("streams");
 }
 
 #[test]
-fn strings_are_those_of_redis() {
+fn strings_match_redis() {
     check("strings");
 }
 
 /// Replays the replication stream of `requests` on a real server. Returns a report of the shrunk
 /// failure, if any.
-fn follow(
+fn replicate(
     pair: &mut Pair,
     name: &str,
     seed: u64,
     requests: Vec<Request>,
-    told: &mut BTreeSet<String>,
+    propagated: &mut BTreeSet<String>,
 ) -> Option<String> {
     let profile = Profile::of(seed);
-    let failure = following::run(pair, profile, &requests, told).err()?;
-    let mut again = |pair: &mut Pair, fewer: &[Request]| following::run(pair, profile, fewer, told);
-    let (short, failure) = sequence::shorten_with(pair, requests, failure, &mut again);
+    let failure = replication::run(pair, profile, &requests, propagated).err()?;
+    let mut again = |pair: &mut Pair, fewer: &[Request]| replication::run(pair, profile, fewer, propagated);
+    let (short, failure) = sequence::shrink_with(pair, requests, failure, &mut again);
     Some(format!(
         "=== {name}, seed {seed}, {profile:?}\n{}{}",
-        sequence::typed(&short),
+        sequence::format_requests(&short),
         failure.text
     ))
 }
 
 /// Tests replication with requests from every family's grammar and from every command spec.
-fn check_following(make: Make) {
+fn check_replication(product: Product) {
     // A replica must accept any value that its master holds, which can exceed a client's limit.
     let settings = ["--proto-max-bulk-len", "16777216"];
-    let Some(server) = Server::start(make, &settings, None) else { return };
-    let mut pair = Pair::new(make, server);
-    let (mut told, mut failed) = (BTreeSet::new(), Vec::new());
+    let Some(server) = Server::start(product, &settings, None) else { return };
+    let mut pair = Pair::new(product, server);
+    let (mut propagated, mut failed) = (BTreeSet::new(), Vec::new());
     let first = number("FROM").unwrap_or(1);
-    let seeds = first..first + number("SEEDS").unwrap_or(SEEDS_FOLLOWED);
+    let seeds = first..first + number("SEEDS").unwrap_or(REPLICATION_SEEDS);
     for seed in seeds.clone() {
         for family in FAMILIES {
-            let (grammar, mut rng) = (grammar(make, family), Rng::new(seed));
+            let (grammar, mut rng) = (grammar(product, family), Rng::new(seed));
             let requests = (0..REQUESTS).map(|_| grammar.request("command", &mut rng)).collect();
-            failed.extend(follow(&mut pair, family, seed, requests, &mut told));
+            failed.extend(replicate(&mut pair, family, seed, requests, &mut propagated));
         }
     }
     let mut all = BTreeSet::new();
     for seed in seeds {
         let (requests, names) =
-            following::requests_for_all(&pair, 10 * REQUESTS, &mut Rng::new(seed));
+            replication::requests_for_all(&pair, 10 * REQUESTS, &mut Rng::new(seed));
         all = names;
-        failed.extend(follow(&mut pair, "all commands", seed, requests, &mut told));
+        failed.extend(replicate(&mut pair, "all commands", seed, requests, &mut propagated));
     }
     failed.truncate(SHOWN_MAX);
-    assert!(failed.is_empty(), "{make:?}: {} fail\n{}", failed.len(), failed.join("\n"));
+    assert!(failed.is_empty(), "{product:?}: {} fail\n{}", failed.len(), failed.join("\n"));
     // A small number of sequences does not cover every command.
-    let untold: Vec<&String> = all.difference(&told).collect();
-    let is_thorough = number("SEEDS").unwrap_or(SEEDS_FOLLOWED) >= 20;
-    assert!(untold.is_empty() || !is_thorough, "these commands were never propagated: {untold:?}");
+    let never_propagated: Vec<&String> = all.difference(&propagated).collect();
+    let is_thorough = number("SEEDS").unwrap_or(REPLICATION_SEEDS) >= 20;
+    assert!(never_propagated.is_empty() || !is_thorough, "these commands were never propagated: {never_propagated:?}");
 }
 
 #[test]
-fn redis_7_can_follow() {
-    check_following(Make::Redis7);
+fn replicates_to_redis_7() {
+    check_replication(Product::Redis7);
 }
 
 #[test]
-fn redis_8_can_follow() {
-    check_following(Make::Redis8);
+fn replicates_to_redis_8() {
+    check_replication(Product::Redis8);
 }
 
 #[test]
-fn valkey_can_follow() {
-    check_following(Make::Valkey9);
+fn replicates_to_valkey() {
+    check_replication(Product::Valkey9);
 }

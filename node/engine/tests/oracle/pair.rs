@@ -12,11 +12,11 @@ use quoris_script::LuaHost;
 use super::grammar::Request;
 use super::scripted::unscripted;
 use crate::support::reply::Reply;
-use crate::support::server::{Make, Server};
+use crate::support::server::{Product, Server};
 use crate::support::session::Session;
 
 /// Commands that remove all data, scripts and functions.
-const ALL_GONE: [&[&str]; 3] = [&["FLUSHALL"], &["SCRIPT", "FLUSH"], &["FUNCTION", "FLUSH"]];
+const FLUSH_COMMANDS: [&[&str]; 3] = [&["FLUSHALL"], &["SCRIPT", "FLUSH"], &["FUNCTION", "FLUSH"]];
 
 /// The configuration of a sequence, derived from its seed.
 #[derive(Clone, Copy, Debug)]
@@ -57,14 +57,14 @@ impl Profile {
 pub struct Pair {
     pub session: Session,
     /// The real server's product and version.
-    pub make: Make,
+    pub product: Product,
     server: Server,
     /// Requests already pipelined to the real server, with their replies.
-    ahead: VecDeque<(Request, Reply)>,
+    pipelined: VecDeque<(Request, Reply)>,
     /// During a dry run, the requests that would be sent to the real server.
-    foreseen: Option<Vec<Request>>,
+    recorded: Option<Vec<Request>>,
     /// The engine's replies by database and request, cached during read-only comparisons.
-    answered: Option<BTreeMap<(u16, Request), Reply>>,
+    reply_cache: Option<BTreeMap<(u16, Request), Reply>>,
     /// When the engine's clock was set from the real server's. It has not advanced since.
     stopped: Instant,
     /// Whether `SORT` has run, which makes Redis convert a small sorted set to a skip list.
@@ -72,11 +72,11 @@ pub struct Pair {
 }
 
 impl Pair {
-    pub fn new(make: Make, server: Server) -> Pair {
+    pub fn new(product: Product, server: Server) -> Pair {
         let session = Session::new(7);
-        let (ahead, stopped) = (VecDeque::new(), Instant::now());
-        let (foreseen, answered, sorted) = (None, None, false);
-        Pair { session, make, server, ahead, foreseen, answered, stopped, sorted }
+        let (pipelined, stopped) = (VecDeque::new(), Instant::now());
+        let (recorded, reply_cache, sorted) = (None, None, false);
+        Pair { session, product, server, pipelined, recorded, reply_cache, stopped, sorted }
     }
 
     /// Flushes both sides and applies `profile`.
@@ -89,9 +89,9 @@ impl Pair {
             asked.push(vec!["CONFIG", "SET", name, value]);
         }
         asked.push(vec!["SELECT", "0"]);
-        asked.extend(ALL_GONE.map(<[&str]>::to_vec));
-        self.server.all::<&str>(&asked);
-        self.ahead.clear();
+        asked.extend(FLUSH_COMMANDS.map(<[&str]>::to_vec));
+        self.server.pipeline::<&str>(&asked);
+        self.pipelined.clear();
         self.sorted = false;
         self.session = Session::new(7);
         self.session.engine = Engine::new(settings, Seeds { hash: [7; 16] });
@@ -110,7 +110,7 @@ impl Pair {
 
     /// Returns the real server's time, truncated to whole seconds.
     fn time_ms(&mut self) -> u64 {
-        let Reply::Array(parts) = self.server.words(&["TIME"]) else { panic!("TIME returns an array") };
+        let Reply::Array(parts) = self.server.call(&["TIME"]) else { panic!("TIME returns an array") };
         let Reply::Bulk(seconds) = &parts[0] else { panic!("TIME returns strings") };
         let seconds = quoris_resp::parse_i64(seconds).expect("seconds are a number");
         seconds.cast_unsigned() * 1000
@@ -118,74 +118,74 @@ impl Pair {
 
     /// Returns the engine's reply. A panic is converted to an error reply.
     pub fn ours(&mut self, request: &Request) -> Reply {
-        if self.answered.is_none() {
-            return self.ours_anew(request);
+        if self.reply_cache.is_none() {
+            return self.ours_uncached(request);
         }
         let asked = (self.session.db, request.clone());
-        if let Some(reply) = self.answered.as_ref().and_then(|known| known.get(&asked)) {
+        if let Some(reply) = self.reply_cache.as_ref().and_then(|known| known.get(&asked)) {
             return reply.clone();
         }
-        let reply = self.ours_anew(request);
-        self.answered.get_or_insert_default().insert(asked, reply.clone());
+        let reply = self.ours_uncached(request);
+        self.reply_cache.get_or_insert_default().insert(asked, reply.clone());
         reply
     }
 
-    fn ours_anew(&mut self, request: &Request) -> Reply {
+    fn ours_uncached(&mut self, request: &Request) -> Reply {
         let words: Vec<&[u8]> = request.iter().map(Vec::as_slice).collect();
-        catch_unwind(AssertUnwindSafe(|| self.session.words(&words)))
+        catch_unwind(AssertUnwindSafe(|| self.session.call(&words)))
             .unwrap_or_else(|_| Reply::Error("it panicked".into()))
     }
 
     /// Returns the real server's reply.
     pub fn theirs(&mut self, request: &Request) -> Reply {
-        if let Some(foreseen) = &mut self.foreseen {
-            foreseen.push(request.clone());
+        if let Some(recorded) = &mut self.recorded {
+            recorded.push(request.clone());
             return self.ours(request);
         }
         self.sorted |= unscripted(request)[0].to_ascii_lowercase().starts_with(b"sort");
-        match self.ahead.pop_front() {
+        match self.pipelined.pop_front() {
             Some((asked, reply)) if asked == *request => reply,
             _ => {
-                self.ahead.clear();
-                self.server.words(request)
+                self.pipelined.clear();
+                self.server.call(request)
             }
         }
     }
 
     /// Pipelines requests to the real server, because round trips dominate the test's run time.
-    pub fn ask_ahead(&mut self, requests: &[Request]) {
-        let replies = self.server.all::<Vec<u8>>(requests);
-        self.ahead = requests.iter().cloned().zip(replies).collect();
+    pub fn pipeline(&mut self, requests: &[Request]) {
+        let replies = self.server.pipeline::<Vec<u8>>(requests);
+        self.pipelined = requests.iter().cloned().zip(replies).collect();
     }
 
     /// Returns whether any pipelined replies are unconsumed.
-    pub fn is_ahead(&self) -> bool {
-        !self.ahead.is_empty()
+    pub fn has_pipelined_replies(&self) -> bool {
+        !self.pipelined.is_empty()
     }
 
     /// Runs `ask` twice: a dry run against the engine records the requests, which are then
     /// pipelined to the real server for the second run.
-    pub fn at_once<T>(&mut self, ask: impl Fn(&mut Pair) -> T) -> T {
-        self.foreseen = Some(Vec::new());
+    pub fn with_pipelining<T>(&mut self, ask: impl Fn(&mut Pair) -> T) -> T {
+        self.recorded = Some(Vec::new());
         ask(self);
-        let requests = self.foreseen.take().expect("it was just set");
-        self.ask_ahead(&requests);
+        let requests = self.recorded.take().expect("it was just set");
+        self.pipeline(&requests);
         ask(self)
     }
 
     /// Like [`Self::with_pipelining`] for read-only requests. The engine's replies are cached
     /// between the two runs.
-    pub fn look_at_once<T>(&mut self, look: impl Fn(&mut Pair) -> T) -> T {
-        self.answered = Some(BTreeMap::new());
-        let outcome = self.at_once(look);
-        self.answered = None;
+    pub fn read_with_pipelining<T>(&mut self, look: impl Fn(&mut Pair) -> T) -> T {
+        self.reply_cache = Some(BTreeMap::new());
+        let outcome = self.with_pipelining(look);
+        self.reply_cache = None;
         outcome
     }
 
     /// Flushes both sides after they may have diverged.
     pub fn empty(&mut self) {
-        self.ahead.clear();
-        for words in ALL_GONE {
+        self.pipelined.clear();
+        for words in FLUSH_COMMANDS {
             let request = words.iter().map(|word| word.as_bytes().to_vec()).collect();
             self.ours(&request);
             self.theirs(&request);

@@ -4,7 +4,7 @@ use super::grammar::Request;
 
 const SCRIPT: &[u8] = b"return redis.pcall(unpack(ARGV))";
 /// Number of `EVAL` arguments before the wrapped request.
-const WORDS: usize = 3;
+const PREFIX_ARGS: usize = 3;
 
 /// Wraps a request in an `EVAL`.
 pub fn scripted(request: Request) -> Request {
@@ -15,6 +15,6 @@ pub fn scripted(request: Request) -> Request {
 
 /// Removes the `EVAL` wrapper, if there is one.
 pub fn unscripted(request: &Request) -> Request {
-    let is_made = request.len() > WORDS && request[1] == SCRIPT;
-    request[if is_made { WORDS } else { 0 }..].to_vec()
+    let is_wrapped = request.len() > PREFIX_ARGS && request[1] == SCRIPT;
+    request[if is_wrapped { PREFIX_ARGS } else { 0 }..].to_vec()
 }

@@ -26,48 +26,48 @@ pub fn run(pair: &mut Pair, profile: Profile, requests: &[Request]) -> Result<()
     for (at, request) in requests.iter().enumerate() {
         let sent = at + 1;
         let failed = |text| Failure { sent, text };
-        if !pair.is_ahead() {
-            pair.ask_ahead(&requests[at..turn_end(pair, requests, at)]);
+        if !pair.has_pipelined_replies() {
+            pair.pipeline(&requests[at..batch_end(pair, requests, at)]);
         }
-        let (ours, theirs) = compare::ask(pair, request);
+        let (ours, theirs) = compare::run_both(pair, request);
         if ours != theirs {
-            if !tolerances::tolerated(pair.make, request, &ours, &theirs) {
+            if !tolerances::tolerated(pair.product, request, &ours, &theirs) {
                 let (ours, theirs) = (ours.render(), theirs.render());
                 return Err(failed(format!("--- ours\n{ours}--- theirs\n{theirs}")));
             }
             pair.empty();
         }
         if sent % STATE_EVERY == 0 || sent == requests.len() {
-            pair.look_at_once(state::compare).map_err(failed)?;
+            pair.read_with_pipelining(state::compare).map_err(failed)?;
         }
     }
-    pair.at_once(state::exchange).map_err(|text| Failure { sent: requests.len(), text })
+    pair.with_pipelining(state::exchange).map_err(|text| Failure { sent: requests.len(), text })
 }
 
 /// Returns the end of the batch that can be pipelined: the next state comparison or request with
 /// follow-ups.
-fn turn_end(pair: &Pair, requests: &[Request], at: usize) -> usize {
+fn batch_end(pair: &Pair, requests: &[Request], at: usize) -> usize {
     let state_at = (at / STATE_EVERY + 1) * STATE_EVERY;
     let end = state_at.min(requests.len());
-    let leads_on = |request: &Request| compare::leads_on(pair.make, request);
-    requests[at..end].iter().position(leads_on).map_or(end, |place| at + place + 1)
+    let needs_follow_up = |request: &Request| compare::needs_follow_up(pair.product, request);
+    requests[at..end].iter().position(needs_follow_up).map_or(end, |offset| at + offset + 1)
 }
 
 /// Shrinks a failing sequence by removing requests. Returns the result and its failure.
-pub fn shorten(
+pub fn shrink(
     pair: &mut Pair,
     profile: Profile,
     requests: Vec<Request>,
     failure: Failure,
 ) -> (Vec<Request>, Failure) {
-    shorten_with(pair, requests, failure, &mut |pair, fewer| run(pair, profile, fewer))
+    shrink_with(pair, requests, failure, &mut |pair, fewer| run(pair, profile, fewer))
 }
 
 /// Runs a candidate sequence.
 pub type Attempt<'a> = dyn FnMut(&mut Pair, &[Request]) -> Result<(), Failure> + 'a;
 
 /// Like [`shrink`], with a custom runner.
-pub fn shorten_with(
+pub fn shrink_with(
     pair: &mut Pair,
     mut requests: Vec<Request>,
     mut failure: Failure,
@@ -97,16 +97,16 @@ pub fn shorten_with(
 }
 
 /// Formats requests as `redis-cli` input.
-pub fn typed(requests: &[Request]) -> String {
+pub fn format_requests(requests: &[Request]) -> String {
     let mut out = String::new();
     for request in requests {
-        let words: Vec<String> = request.iter().map(|word| word_of(word)).collect();
+        let words: Vec<String> = request.iter().map(|word| format_arg(word)).collect();
         writeln!(out, "> {}", words.join(" ")).expect("writing to a String cannot fail");
     }
     out
 }
 
-fn word_of(word: &[u8]) -> String {
+fn format_arg(word: &[u8]) -> String {
     let plain = !word.is_empty() && word.iter().all(|&b| b.is_ascii_graphic() && b != b'"');
     if plain { String::from_utf8_lossy(word).into_owned() } else { quote(word) }
 }

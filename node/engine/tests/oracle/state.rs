@@ -3,13 +3,13 @@
 
 use std::ops::RangeInclusive;
 
-use super::compare::{encodings, masked, paired, scored, unordered};
+use super::compare::{encodings, mask_hll_cache, paired, normalize_scores, unordered};
 use super::grammar::Request;
 use super::pair::Pair;
-use super::streams::described;
-use crate::support::payload::{FOOTER_BYTES, sealed};
+use super::streams::normalize_info;
+use crate::support::payload::{FOOTER_BYTES, with_footer};
 use crate::support::reply::{Reply, quote};
-use crate::support::server::Make;
+use crate::support::server::Product;
 
 /// The databases that requests can write to.
 pub const DATABASES: [u16; 4] = [0, 1, 2, 15];
@@ -26,15 +26,15 @@ fn words(words: &[&[u8]]) -> Request {
 
 /// Compares all keys and describes the first difference.
 pub fn compare(pair: &mut Pair) -> Result<(), String> {
-    let make = pair.make;
-    let look = |reply| reply;
-    all(pair, &mut |pair, key| one(pair, make, key, look).and_then(|()| encoding(pair, key)))
+    let product = pair.product;
+    let normalize = |reply| reply;
+    for_each_key(pair, &mut |pair, key| compare_key(pair, product, key, normalize).and_then(|()| encoding(pair, key)))
 }
 
 /// Like [`compare`], but ignores encodings, the stream fields of newer releases, and consumer group
 /// lag, which releases compute differently.
 pub fn compare_values(pair: &mut Pair) -> Result<(), String> {
-    all(pair, &mut |pair, key| one(pair, Make::Redis7, key, without_lag))
+    for_each_key(pair, &mut |pair, key| compare_key(pair, Product::Redis7, key, without_lag))
 }
 
 fn without_lag(reply: Reply) -> Reply {
@@ -47,7 +47,7 @@ fn without_lag(reply: Reply) -> Reply {
 /// Compares one key on both sides.
 type Compare<'a> = dyn FnMut(&mut Pair, &[u8]) -> Result<(), String> + 'a;
 
-fn all(pair: &mut Pair, compare: &mut Compare<'_>) -> Result<(), String> {
+fn for_each_key(pair: &mut Pair, compare: &mut Compare<'_>) -> Result<(), String> {
     for db in DATABASES {
         pair.select(db);
         let outcome =
@@ -61,7 +61,7 @@ fn all(pair: &mut Pair, compare: &mut Compare<'_>) -> Result<(), String> {
 /// Restores each side's `DUMP` payloads on the other side and compares the results.
 pub fn exchange(pair: &mut Pair) -> Result<(), String> {
     for key in keys(pair)? {
-        let outcome = give(pair, &key).and_then(|()| take(pair, &key));
+        let outcome = restore_on_server(pair, &key).and_then(|()| restore_on_engine(pair, &key));
         pair.select(0);
         outcome?;
     }
@@ -94,15 +94,15 @@ fn keys(pair: &mut Pair) -> Result<Vec<Vec<u8>>, String> {
         .collect())
 }
 
-fn one(pair: &mut Pair, make: Make, key: &[u8], look: fn(Reply) -> Reply) -> Result<(), String> {
+fn compare_key(pair: &mut Pair, product: Product, key: &[u8], normalize: fn(Reply) -> Reply) -> Result<(), String> {
     let name = quote(key);
     let kind = words(&[b"TYPE", key]);
     let (ours, theirs) = (pair.ours(&kind), pair.theirs(&kind));
     same(&format!("the type of {name}"), &ours, &theirs)?;
     let kind = kind_of(&theirs);
-    let ours = contents(make, &kind, key, |request| pair.ours(request));
-    let theirs = contents(make, &kind, key, |request| pair.theirs(request));
-    same(&format!("the contents of {name}"), &look(ours), &look(theirs))?;
+    let ours = contents(product, &kind, key, |request| pair.ours(request));
+    let theirs = contents(product, &kind, key, |request| pair.theirs(request));
+    same(&format!("the contents of {name}"), &normalize(ours), &normalize(theirs))?;
     let expiry = words(&[b"PEXPIRETIME", key]);
     match (pair.ours(&expiry), pair.theirs(&expiry)) {
         (Reply::Integer(ours), Reply::Integer(theirs))
@@ -121,7 +121,7 @@ fn encoding(pair: &mut Pair, key: &[u8]) -> Result<(), String> {
     let counted = kind == "string"
         && matches!(pair.ours(&words(&[b"GET", key])), Reply::Bulk(text) if text.starts_with(b"HYLL"));
     let encoding = words(&[b"OBJECT", b"ENCODING", key]);
-    let (ours, theirs) = encodings(pair.make, pair.ours(&encoding), pair.theirs(&encoding));
+    let (ours, theirs) = encodings(pair.product, pair.ours(&encoding), pair.theirs(&encoding));
     let ours = if counted || sorted { theirs.clone() } else { ours };
     same(&format!("the encoding of {}", quote(key)), &ours, &theirs)
 }
@@ -132,15 +132,15 @@ fn kind_of(reply: &Reply) -> String {
 }
 
 /// Returns the normalized contents of a value.
-fn contents(make: Make, kind: &str, key: &[u8], mut ask: impl FnMut(&Request) -> Reply) -> Reply {
+fn contents(product: Product, kind: &str, key: &[u8], mut ask: impl FnMut(&Request) -> Reply) -> Reply {
     match kind {
-        "string" => masked(ask(&words(&[b"GET", key]))),
+        "string" => mask_hll_cache(ask(&words(&[b"GET", key]))),
         "list" => ask(&words(&[b"LRANGE", key, b"0", b"-1"])),
         "set" => ask(&words(&[b"SMEMBERS", key])).sorted(),
         "hash" => paired(ask(&words(&[b"HGETALL", key]))),
-        "zset" => scored(ask(&words(&[b"ZRANGE", key, b"0", b"-1", b"WITHSCORES"]))),
+        "zset" => normalize_scores(ask(&words(&[b"ZRANGE", key, b"0", b"-1", b"WITHSCORES"]))),
         "stream" => {
-            described(make, ask(&words(&[b"XINFO", b"STREAM", key, b"FULL", b"COUNT", b"0"])))
+            normalize_info(product, ask(&words(&[b"XINFO", b"STREAM", key, b"FULL", b"COUNT", b"0"])))
         }
         other => panic!("unknown type {other}"),
     }
@@ -161,40 +161,40 @@ fn bulk(reply: Reply, what: &str) -> Result<Vec<u8>, String> {
 }
 
 /// Restores the engine's payload on the real server.
-fn give(pair: &mut Pair, key: &[u8]) -> Result<(), String> {
+fn restore_on_server(pair: &mut Pair, key: &[u8]) -> Result<(), String> {
     let payload = bulk(pair.ours(&words(&[b"DUMP", key])), "our DUMP")?;
-    let payload = if pair.make == Make::Redis7 { as_of_7_0(payload) } else { Some(payload) };
+    let payload = if pair.product == Product::Redis7 { as_of_7_0(payload) } else { Some(payload) };
     let Some(payload) = payload else { return Ok(()) };
     // Valkey has its own format for field TTLs and does not accept Redis's.
-    let is_known = pair.make != Make::Valkey9 || !HASHES_OF_7_4.contains(&payload[0]);
+    let is_known = pair.product != Product::Valkey9 || !HASHES_OF_7_4.contains(&payload[0]);
     if !is_known || payload.len() > REQUEST_BYTES_MAX {
         return Ok(());
     }
     let kind = kind_of(&pair.theirs(&words(&[b"TYPE", key])));
-    let expected = contents(pair.make, &kind, key, |request| pair.theirs(request));
+    let expected = contents(pair.product, &kind, key, |request| pair.theirs(request));
     pair.select(SCRATCH);
     let reply = pair.theirs(&words(&[b"RESTORE", key, b"0", &payload, b"REPLACE"]));
     if reply != Reply::Simple("OK".into()) {
         let payload = quote(&payload);
         return Err(format!("our DUMP of {} is refused: {reply:?}: {payload}", quote(key)));
     }
-    let found = contents(pair.make, &kind, key, |request| pair.theirs(request));
+    let found = contents(pair.product, &kind, key, |request| pair.theirs(request));
     pair.select(0);
     same(&format!("our DUMP of {}, loaded there", quote(key)), &expected, &found)
 }
 
 /// Restores the real server's payload on the engine.
-fn take(pair: &mut Pair, key: &[u8]) -> Result<(), String> {
+fn restore_on_engine(pair: &mut Pair, key: &[u8]) -> Result<(), String> {
     let payload = bulk(pair.theirs(&words(&[b"DUMP", key])), "their DUMP")?;
     let kind = kind_of(&pair.ours(&words(&[b"TYPE", key])));
-    let expected = contents(pair.make, &kind, key, |request| pair.ours(request));
+    let expected = contents(pair.product, &kind, key, |request| pair.ours(request));
     pair.select(SCRATCH);
     let reply = pair.ours(&words(&[b"RESTORE", key, b"0", &payload, b"REPLACE"]));
     if reply != Reply::Simple("OK".into()) {
         let payload = quote(&payload);
         return Err(format!("their DUMP of {} is refused: {reply:?}: {payload}", quote(key)));
     }
-    let found = contents(pair.make, &kind, key, |request| pair.ours(request));
+    let found = contents(pair.product, &kind, key, |request| pair.ours(request));
     same(&format!("their DUMP of {}, loaded here", quote(key)), &found, &expected)?;
     pair.select(0);
     Ok(())
@@ -208,5 +208,5 @@ fn as_of_7_0(mut payload: Vec<u8>) -> Option<Vec<u8>> {
         return None;
     }
     payload.truncate(payload.len() - FOOTER_BYTES);
-    Some(sealed(payload, 10))
+    Some(with_footer(payload, 10))
 }

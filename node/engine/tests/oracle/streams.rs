@@ -8,17 +8,17 @@ use super::compare::is;
 use super::grammar::Request;
 use super::pair::Pair;
 use crate::support::reply::Reply;
-use crate::support::server::Make;
+use crate::support::server::Product;
 
 /// Maximum lead of the real server's clock, in milliseconds.
 const AHEAD_MS_MAX: u64 = 600_000;
 /// Fields that hold a time, were added in 7.2, or describe Redis's internal layout.
-const LEFT_OUT: [&[u8]; 5] =
+const IGNORED_FIELDS: [&[u8]; 5] =
     [b"idle", b"inactive", b"seen-time", b"active-time", b"radix-tree-nodes"];
 /// The maximum stream ID.
 const LAST_ID: &[u8] = b"18446744073709551615-18446744073709551615";
 /// Fields that only Redis 8 has.
-const OF_REDIS_8: [&[u8]; 7] = [
+const REDIS_8_FIELDS: [&[u8]; 7] = [
     b"idmp-duration",
     b"idmp-maxsize",
     b"pids-tracked",
@@ -33,7 +33,7 @@ const PRODUCERS: &[u8] = b"pids-tracked";
 const COUNTERS: [&[u8]; 2] = [b"entries-read", b"lag"];
 
 /// Sets the engine's clock to the timestamp of the ID that Redis generated.
-pub fn follow_clock(pair: &mut Pair, theirs: &Reply) {
+pub fn sync_clock(pair: &mut Pair, theirs: &Reply) {
     let Reply::Bulk(id) = theirs else { return };
     let id = String::from_utf8_lossy(id);
     let ms: u64 = id.split('-').next().and_then(|ms| ms.parse().ok()).expect("an id has a time");
@@ -45,7 +45,7 @@ pub fn follow_clock(pair: &mut Pair, theirs: &Reply) {
 
 /// Creates the request's consumer on the real server. Redis 7.0 creates it only when it receives an
 /// entry, whereas 7.2 and Quoris always do.
-pub fn meet(pair: &mut Pair, request: &Request) {
+pub fn ensure_consumer(pair: &mut Pair, request: &Request) {
     let group = request.iter().position(|word| is(word, "group"));
     let streams = request.iter().position(|word| is(word, "streams"));
     let (keys, names) = match (group, streams) {
@@ -65,7 +65,7 @@ pub fn meet(pair: &mut Pair, request: &Request) {
 /// Removes the idle times from an `XPENDING` reply.
 pub fn idle(reply: Reply) -> Reply {
     let Reply::Array(entries) = reply else { return reply };
-    Reply::Array(entries.into_iter().map(|entry| timeless(entry, 2)).collect())
+    Reply::Array(entries.into_iter().map(|entry| mask_time(entry, 2)).collect())
 }
 
 /// Sorts an `XREADGROUP … CLAIM` reply by ID and removes idle times, because the engine delivered
@@ -73,7 +73,7 @@ pub fn idle(reply: Reply) -> Reply {
 pub fn claimed(reply: Reply) -> Reply {
     let entries = |entries: Reply| match entries {
         Reply::Array(all) => {
-            Reply::Array(all.into_iter().map(|entry| timeless(entry, 2)).collect()).sorted()
+            Reply::Array(all.into_iter().map(|entry| mask_time(entry, 2)).collect()).sorted()
         }
         other => other,
     };
@@ -95,12 +95,12 @@ pub fn claimed(reply: Reply) -> Reply {
 
 /// Removes times from an `XINFO` reply. Counters are kept only if the reply shows that no entry was
 /// deleted.
-pub fn described(make: Make, reply: Reply) -> Reply {
+pub fn normalize_info(product: Product, reply: Reply) -> Reply {
     let field = |name: &[u8]| field(&reply, name).cloned();
     let (length, added) = (field(b"length"), field(b"entries-added"));
     let counters = length.is_some() && length == added;
     let exhausted = field(b"last-generated-id") == Some(Reply::Bulk(LAST_ID.to_vec()));
-    Describer { make, counters, exhausted }.describe(reply)
+    InfoFilter { product, counters, exhausted }.filter(reply)
 }
 
 /// Returns a field of a map, which is a flat array in RESP2.
@@ -115,19 +115,19 @@ fn field<'r>(reply: &'r Reply, name: &[u8]) -> Option<&'r Reply> {
 
 /// Filters the fields of an `XINFO` reply, given the server, whether to keep counters, and whether
 /// IDs are exhausted.
-struct Describer {
-    make: Make,
+struct InfoFilter {
+    product: Product,
     counters: bool,
     exhausted: bool,
 }
 
-impl Describer {
-    fn describe(&self, reply: Reply) -> Reply {
+impl InfoFilter {
+    fn filter(&self, reply: Reply) -> Reply {
         match reply {
             Reply::Map(pairs) => Reply::Map(
                 pairs
                     .into_iter()
-                    .filter(|(name, _)| !self.leaves_out(name))
+                    .filter(|(name, _)| !self.is_ignored(name))
                     .map(|(name, value)| {
                         let value = self.value(&name, value);
                         (name, value)
@@ -138,13 +138,13 @@ impl Describer {
                 let mut found = Vec::new();
                 let mut elements = elements.into_iter();
                 while let Some(element) = elements.next() {
-                    if self.leaves_out(&element) {
+                    if self.is_ignored(&element) {
                         elements.next();
                     } else if matches!(found.last(), Some(Reply::Bulk(_))) {
                         let value = self.value(found.last().expect("it was just seen"), element);
                         found.push(value);
                     } else {
-                        found.push(self.describe(element));
+                        found.push(self.filter(element));
                     }
                 }
                 Reply::Array(found)
@@ -153,10 +153,10 @@ impl Describer {
         }
     }
 
-    fn leaves_out(&self, name: &Reply) -> bool {
+    fn is_ignored(&self, name: &Reply) -> bool {
         let Reply::Bulk(name) = name else { return false };
-        LEFT_OUT.contains(&name.as_slice())
-            || (self.make != Make::Redis8 && OF_REDIS_8.contains(&name.as_slice()))
+        IGNORED_FIELDS.contains(&name.as_slice())
+            || (self.product != Product::Redis8 && REDIS_8_FIELDS.contains(&name.as_slice()))
             || (self.exhausted && name == PRODUCERS)
             || (!self.counters && COUNTERS.contains(&name.as_slice()))
     }
@@ -167,23 +167,23 @@ impl Describer {
         match value {
             Reply::Array(entries) if is_pending => {
                 let with_time = |entry: Reply| {
-                    let place =
+                    let index =
                         if matches!(&entry, Reply::Array(all) if all.len() == 4) { 2 } else { 1 };
-                    timeless(entry, place)
+                    mask_time(entry, index)
                 };
                 Reply::Array(entries.into_iter().map(with_time).collect())
             }
-            other => self.describe(other),
+            other => self.filter(other),
         }
     }
 }
 
 /// Replaces the element at `index` with null.
-fn timeless(mut entry: Reply, place: usize) -> Reply {
+fn mask_time(mut entry: Reply, index: usize) -> Reply {
     if let Reply::Array(fields) = &mut entry
-        && fields.len() > place + 1
+        && fields.len() > index + 1
     {
-        fields[place] = Reply::Null;
+        fields[index] = Reply::Null;
     }
     entry
 }

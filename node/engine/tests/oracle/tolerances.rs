@@ -10,11 +10,11 @@ use super::compare::is;
 use super::grammar::Request;
 use super::scripted::unscripted;
 use crate::support::reply::Reply;
-use crate::support::server::Make;
+use crate::support::server::Product;
 
 /// The cause of a difference.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Because {
+pub enum Cause {
     /// Redis 7.2 or later behaves like Quoris, but 7.0 does not.
     Since72,
     /// Specific to Quoris and declared in the command's spec.
@@ -22,18 +22,18 @@ pub enum Because {
     /// Valkey differs from Redis, and Quoris follows Redis.
     Valkey,
     /// Unspecified in Redis: depends on its hash table or compiler.
-    Open,
+    Unspecified,
     /// A bug in Redis 8.8 that Valkey shares.
-    Slip,
+    UpstreamBug,
 }
 
-impl Because {
-    fn concerns(self, make: Make) -> bool {
+impl Cause {
+    fn applies_to(self, product: Product) -> bool {
         match self {
-            Because::Since72 => make == Make::Redis7,
-            Because::Declared | Because::Open => true,
-            Because::Valkey => make == Make::Valkey9,
-            Because::Slip => make != Make::Redis7,
+            Cause::Since72 => product == Product::Redis7,
+            Cause::Declared | Cause::Unspecified => true,
+            Cause::Valkey => product == Product::Valkey9,
+            Cause::UpstreamBug => product != Product::Redis7,
         }
     }
 }
@@ -41,13 +41,13 @@ impl Because {
 /// One deliberate difference.
 pub struct Tolerance {
     pub commands: &'static [&'static str],
-    pub because: Because,
+    pub cause: Cause,
     /// Returns whether the rule explains the engine's and the real server's replies to a request.
     pub explains: fn(&Request, &Reply, &Reply) -> bool,
 }
 
 /// Pairs of script error texts: Redis's wording and Valkey's.
-const OF_VALKEY: [[&str; 2]; 8] = [
+const VALKEY_WORDING: [[&str; 2]; 8] = [
     ["Lua redis lib command arguments must", "Command arguments must"],
     ["args calling Redis command from script", "args calling command from script"],
     ["Unknown Redis command called from script", "Unknown command called from script"],
@@ -61,14 +61,14 @@ const OF_VALKEY: [[&str; 2]; 8] = [
 const UNKNOWN_SUBCOMMAND: [&str; 2] =
     ["unknown subcommand 'abc'. Try OBJECT HELP.", "Unknown command called from script"];
 
-const WAITING: &[&str] =
+const BLOCKING: &[&str] =
     &["blpop", "brpop", "blmove", "brpoplpush", "blmpop", "bzpopmin", "bzpopmax", "bzmpop"];
 
 pub const ALL: &[Tolerance] = &[
     // 7.2 parses all arguments before it looks up the key.
     Tolerance {
         commands: &["bitcount", "bitpos"],
-        because: Because::Since72,
+        cause: Cause::Since72,
         explains: |_, ours, theirs| {
             is_error(ours) && (matches!(theirs, Reply::Integer(-1..=0)) || is_error(theirs))
         },
@@ -76,34 +76,34 @@ pub const ALL: &[Tolerance] = &[
     // 7.2 rejects a rank of `i64::MIN`, and Redis 8 such a count.
     Tolerance {
         commands: &["lpos", "lrem"],
-        because: Because::Since72,
+        cause: Cause::Since72,
         explains: |request, ours, _| {
             is_error(ours) && request.iter().any(|word| word == b"-9223372036854775808")
         },
     },
     // 7.0 reports an overflowing timeout as negative.
     Tolerance {
-        commands: WAITING,
-        because: Because::Since72,
+        commands: BLOCKING,
+        cause: Cause::Since72,
         explains: |_, ours, theirs| {
-            says_otherwise(ours, theirs, ["timeout is negative", "timeout is out of range"])
+            is_reworded(ours, theirs, ["timeout is negative", "timeout is out of range"])
         },
     },
     // 7.2 allows blocking commands in scripts, where they do not block.
     Tolerance {
-        commands: WAITING,
-        because: Because::Since72,
+        commands: BLOCKING,
+        cause: Cause::Since72,
         explains: |_, _, theirs| matches!(theirs, Reply::Error(text) if text == "ERR This Redis command is not allowed from script"),
     },
     Tolerance {
         commands: &["xread", "xreadgroup"],
-        because: Because::Since72,
+        cause: Cause::Since72,
         explains: |_, _, theirs| matches!(theirs, Reply::Error(text) if text.ends_with("with BLOCK option from scripts")),
     },
     // 7.2 prints the command name in lowercase.
     Tolerance {
         commands: &["xread", "xreadgroup"],
-        because: Because::Since72,
+        cause: Cause::Since72,
         explains: |_, ours, theirs| {
             [ours, theirs].iter().all(
                 |reply| matches!(reply, Reply::Error(text) if text.starts_with("ERR Unbalanced")),
@@ -113,7 +113,7 @@ pub const ALL: &[Tolerance] = &[
     // 7.0 reads a stale `errno`.
     Tolerance {
         commands: &["xadd"],
-        because: Because::Since72,
+        cause: Cause::Since72,
         explains: |_, ours, theirs| {
             let says = |reply: &Reply, what: &str| matches!(reply, Reply::Error(text) if text.contains(what));
             says(ours, "equal or smaller") && says(theirs, "too large to be stored")
@@ -122,31 +122,31 @@ pub const ALL: &[Tolerance] = &[
     // 7.2 rejects a last ID below that of a deleted entry.
     Tolerance {
         commands: &["xsetid"],
-        because: Because::Since72,
+        cause: Cause::Since72,
         explains: |_, ours, _| matches!(ours, Reply::Error(text) if text.ends_with("than current max_deleted_entry_id")),
     },
     // 7.2 added `WITHSCORE`.
     Tolerance {
         commands: &["zrank", "zrevrank"],
-        because: Because::Since72,
+        cause: Cause::Since72,
         explains: |request, _, theirs| request.len() > 3 && is_error(theirs),
     },
     // Redis 8 is stricter about cursors, weights and a count of `i64::MIN`.
     Tolerance {
         commands: &["scan", "sscan", "hscan", "zscan", "sort", "sort_ro", "lrem"],
-        because: Because::Since72,
+        cause: Cause::Since72,
         explains: |_, ours, theirs| is_error(ours) != is_error(theirs),
     },
     // Redis 8 does not match expired keys with `TYPE none`.
     Tolerance {
         commands: &["scan"],
-        because: Because::Since72,
+        cause: Cause::Since72,
         explains: |request, _, _| request.iter().any(|word| is(word, "none")),
     },
     // Redis 8 validates options, cursor and key in a different order.
     Tolerance {
         commands: &["scan", "sscan", "hscan", "zscan"],
-        because: Because::Since72,
+        cause: Cause::Since72,
         explains: |_, ours, theirs| {
             is_error(ours)
                 && [ours, theirs].into_iter().any(
@@ -157,23 +157,23 @@ pub const ALL: &[Tolerance] = &[
     // Two messages were reworded.
     Tolerance {
         commands: &["xinfo", "xgroup", "object", "script", "function"],
-        because: Because::Since72,
-        explains: |_, ours, theirs| says_otherwise(ours, theirs, ["Prints this", "Print this"]),
+        cause: Cause::Since72,
+        explains: |_, ours, theirs| is_reworded(ours, theirs, ["Prints this", "Print this"]),
     },
     Tolerance {
         commands: &["eval", "eval_ro", "evalsha", "evalsha_ro"],
-        because: Because::Since72,
-        explains: |_, ours, theirs| says_otherwise(ours, theirs, ["debug level", "log level"]),
+        cause: Cause::Since72,
+        explains: |_, ours, theirs| is_reworded(ours, theirs, ["debug level", "log level"]),
     },
     Tolerance {
         commands: &["bitcount"],
-        because: Because::Declared,
+        cause: Cause::Declared,
         explains: |request, _, theirs| request.len() == 3 && is_error(theirs),
     },
     // The maximum string length is small in these tests, so the repetition limit is reached.
     Tolerance {
         commands: &["mget", "hmget"],
-        because: Because::Declared,
+        cause: Cause::Declared,
         explains: |request, ours, _| {
             let is_repeated = (1..request.len()).any(|at| request[..at].contains(&request[at]));
             is_repeated && matches!(ours, Reply::Error(text) if text == "ERR value is out of range")
@@ -182,7 +182,7 @@ pub const ALL: &[Tolerance] = &[
     // Redis truncates an index into a short list to 32 bits, and negates `i64::MIN`.
     Tolerance {
         commands: &["lset", "lindex", "linsert"],
-        because: Because::Slip,
+        cause: Cause::UpstreamBug,
         explains: |request, _, _| {
             let index = |word: &Vec<u8>| quoris_resp::parse_i64(word);
             request.iter().filter_map(index).any(|index| i32::try_from(index).is_err())
@@ -191,7 +191,7 @@ pub const ALL: &[Tolerance] = &[
     // If several functions already exist, the error names an arbitrary one.
     Tolerance {
         commands: &["function"],
-        because: Because::Open,
+        cause: Cause::Unspecified,
         explains: |_, ours, theirs| {
             [ours, theirs].iter().all(|reply| {
                 matches!(reply, Reply::Error(text)
@@ -203,13 +203,13 @@ pub const ALL: &[Tolerance] = &[
     // and may return nothing.
     Tolerance {
         commands: &["zlexcount"],
-        because: Because::Open,
+        cause: Cause::Unspecified,
         explains: |_, _, theirs| *theirs == Reply::Integer(0),
     },
     // The sign of the NaN from the logarithm of a negative number depends on the compiler.
     Tolerance {
         commands: &["eval", "eval_ro"],
-        because: Because::Open,
+        cause: Cause::Unspecified,
         explains: |_, ours, theirs| {
             ours.render().replace("-nan", "nan") == theirs.render().replace("-nan", "nan")
         },
@@ -217,9 +217,9 @@ pub const ALL: &[Tolerance] = &[
     // Valkey's errors do not mention Redis, and it words the unknown subcommand error differently.
     Tolerance {
         commands: &["eval", "eval_ro", "evalsha", "evalsha_ro", "fcall", "fcall_ro", "function"],
-        because: Because::Valkey,
+        cause: Cause::Valkey,
         explains: |_, ours, theirs| {
-            let says = OF_VALKEY
+            let says = VALKEY_WORDING
                 .iter()
                 .fold(ours.render(), |text, [redis, valkey]| text.replace(redis, valkey));
             let [unknown, valkey] = UNKNOWN_SUBCOMMAND;
@@ -242,7 +242,7 @@ pub const ALL: &[Tolerance] = &[
             "hgetex",
             "hsetex",
         ],
-        because: Because::Valkey,
+        cause: Cause::Valkey,
         explains: |_, ours, _| is_error(ours),
     },
     // Valkey treats a negative `LIMIT` offset as zero, and returns other members for a
@@ -256,7 +256,7 @@ pub const ALL: &[Tolerance] = &[
             "zrangebylex",
             "zrevrangebylex",
         ],
-        because: Because::Valkey,
+        cause: Cause::Valkey,
         explains: |request, _, _| {
             let at = request.iter().position(|word| is(word, "limit"));
             at.and_then(|at| request.get(at + 1)).is_some_and(|word| word.starts_with(b"-"))
@@ -265,18 +265,18 @@ pub const ALL: &[Tolerance] = &[
     },
     Tolerance {
         commands: &["increx"],
-        because: Because::Declared,
+        cause: Cause::Declared,
         // The argument or stored value fits only in a `long double`.
         explains: |request, ours, theirs| {
-            let is_refused = matches!(ours, Reply::Error(text) if text.ends_with("a valid float"));
+            let is_rejected = matches!(ours, Reply::Error(text) if text.ends_with("a valid float"));
             let stored =
                 matches!(theirs, Reply::Array(all) if all.first().is_some_and(is_too_great));
-            is_refused && (stored || request.iter().any(|word| is_beyond_double(word)))
+            is_rejected && (stored || request.iter().any(|word| is_beyond_double(word)))
         },
     },
     Tolerance {
         commands: &["increx"],
-        because: Because::Declared,
+        cause: Cause::Declared,
         explains: |_, ours, theirs| match (ours, theirs) {
             (Reply::Array(ours), Reply::Array(theirs)) => {
                 // The applied increment has the same absolute error as the sum.
@@ -293,7 +293,7 @@ pub const ALL: &[Tolerance] = &[
     },
     Tolerance {
         commands: &["incrbyfloat", "hincrbyfloat"],
-        because: Because::Declared,
+        cause: Cause::Declared,
         explains: |request, ours, theirs| match (ours, theirs) {
             (Reply::Bulk(ours), Reply::Bulk(theirs)) => are_near(ours, theirs),
             (ours, Reply::Bulk(theirs)) => is_error(ours) && theirs.len() > 300,
@@ -311,7 +311,7 @@ fn is_error(reply: &Reply) -> bool {
 }
 
 /// Returns whether the replies are equal after replacing `old` with `new` in the real server's.
-fn says_otherwise(ours: &Reply, theirs: &Reply, [old, new]: [&str; 2]) -> bool {
+fn is_reworded(ours: &Reply, theirs: &Reply, [old, new]: [&str; 2]) -> bool {
     ours.render() == theirs.render().replace(old, new)
 }
 
@@ -348,15 +348,15 @@ fn are_near(ours: &[u8], theirs: &[u8]) -> bool {
 }
 
 /// Returns whether a difference is expected.
-pub fn tolerated(make: Make, request: &Request, ours: &Reply, theirs: &Reply) -> bool {
+pub fn tolerated(product: Product, request: &Request, ours: &Reply, theirs: &Reply) -> bool {
     // Quoris follows Redis in accepting requests that Valkey rejects.
-    if make == Make::Valkey9 && is_error(theirs) {
+    if product == Product::Valkey9 && is_error(theirs) {
         return true;
     }
     // A scripted request gets the tolerances of both `EVAL` and the wrapped command.
     [request, &unscripted(request)].into_iter().any(|request| {
         ALL.iter().any(|rule| {
-            rule.because.concerns(make)
+            rule.cause.applies_to(product)
                 && rule.commands.iter().any(|name| is(&request[0], name))
                 && (rule.explains)(request, ours, theirs)
         })
@@ -364,9 +364,9 @@ pub fn tolerated(make: Make, request: &Request, ours: &Reply, theirs: &Reply) ->
 }
 
 #[test]
-fn every_difference_of_ours_is_declared_with_its_command() {
+fn quoris_differences_are_declared_in_specs() {
     let session = crate::support::session::Session::new(1);
-    for rule in ALL.iter().filter(|rule| rule.because == Because::Declared) {
+    for rule in ALL.iter().filter(|rule| rule.cause == Cause::Declared) {
         for name in rule.commands {
             let (_, command) = session.engine.table().find(name.as_bytes()).expect("a command");
             assert!(!command.spec.differs.is_empty(), "{name} does not declare its difference from Redis");

@@ -95,7 +95,7 @@ pub fn commands(engine: &quoris_engine::Engine) -> Vec<(Option<&'static str>, &'
             Run::Node => {}
         }
     }
-    let ends_all = ["flushall", "flushdb", "quoris.feed"];
-    found.retain(|(_, command)| !ends_all.contains(&command.spec.name));
+    let excluded = ["flushall", "flushdb", "quoris.feed"];
+    found.retain(|(_, command)| !excluded.contains(&command.spec.name));
     found
 }

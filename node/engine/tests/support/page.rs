@@ -74,7 +74,7 @@ fn row(named: &Named) -> String {
 }
 
 /// Shows an empty token as `""`.
-fn spelt(word: &str) -> &str {
+fn display_token(word: &str) -> &str {
     if word.is_empty() { "\"\"" } else { word }
 }
 
@@ -83,7 +83,7 @@ fn grammar(argument: &Arg) -> String {
     let inner =
         |separator: &str| argument.children.iter().map(grammar).collect::<Vec<_>>().join(separator);
     let mut text = match argument.kind {
-        ArgKind::Token => spelt(argument.token.unwrap_or(argument.name)).to_owned(),
+        ArgKind::Token => display_token(argument.token.unwrap_or(argument.name)).to_owned(),
         ArgKind::OneOf => inner(" | "),
         ArgKind::Block => inner(" "),
         _ => argument.name.to_owned(),
@@ -93,7 +93,7 @@ fn grammar(argument: &Arg) -> String {
         text = repeated(text);
     }
     if let (Some(token), true) = (argument.token, argument.kind != ArgKind::Token) {
-        text = format!("{} {text}", spelt(token));
+        text = format!("{} {text}", display_token(token));
     }
     if argument.repeats_token {
         text = repeated(text);

@@ -3,7 +3,7 @@
 pub const FOOTER_BYTES: usize = 10;
 
 /// Appends the version and a valid checksum to a serialized value.
-pub fn sealed(mut value: Vec<u8>, version: u16) -> Vec<u8> {
+pub fn with_footer(mut value: Vec<u8>, version: u16) -> Vec<u8> {
     value.extend_from_slice(&version.to_le_bytes());
     let sum = crc64(&value);
     value.extend_from_slice(&sum.to_le_bytes());

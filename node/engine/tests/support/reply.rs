@@ -51,10 +51,10 @@ impl Reply {
             b'%' => {
                 let (mut pairs, mut rest) = (Vec::new(), rest);
                 for _ in 0..count() {
-                    let (name, behind) = Reply::decode(rest);
-                    let (value, behind) = Reply::decode(behind);
+                    let (name, remaining) = Reply::decode(rest);
+                    let (value, remaining) = Reply::decode(remaining);
                     pairs.push((name, value));
-                    rest = behind;
+                    rest = remaining;
                 }
                 (Reply::Map(pairs), rest)
             }
@@ -103,9 +103,9 @@ impl Reply {
 fn elements(count: i64, mut rest: &[u8], make: fn(Vec<Reply>) -> Reply) -> (Reply, &[u8]) {
     let mut elements = Vec::new();
     for _ in 0..count {
-        let (element, behind) = Reply::decode(rest);
+        let (element, remaining) = Reply::decode(rest);
         elements.push(element);
-        rest = behind;
+        rest = remaining;
     }
     (make(elements), rest)
 }

@@ -14,7 +14,7 @@ const FETCHED: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../target/oracles
 
 /// A server product and version to compare with.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Make {
+pub enum Product {
     /// Debian's redis-server, 7.0.15.
     Redis7,
     /// redis-server 8.8.
@@ -23,20 +23,20 @@ pub enum Make {
     Valkey9,
 }
 
-impl Make {
-    pub const ALL: [Make; 3] = [Make::Redis7, Make::Redis8, Make::Valkey9];
+impl Product {
+    pub const ALL: [Product; 3] = [Product::Redis7, Product::Redis8, Product::Valkey9];
 
     fn program(self) -> PathBuf {
         match self {
-            Make::Redis7 => "redis-server".into(),
-            Make::Redis8 => Path::new(FETCHED).join("redis-server"),
-            Make::Valkey9 => Path::new(FETCHED).join("valkey-server"),
+            Product::Redis7 => "redis-server".into(),
+            Product::Redis8 => Path::new(FETCHED).join("redis-server"),
+            Product::Valkey9 => Path::new(FETCHED).join("valkey-server"),
         }
     }
 
     /// Returns whether a missing server is an error. With `CI=true`, Debian's Redis is required.
     fn is_required(self) -> bool {
-        self == Make::Redis7 && std::env::var("CI").is_ok_and(|value| value == "true")
+        self == Product::Redis7 && std::env::var("CI").is_ok_and(|value| value == "true")
     }
 }
 
@@ -52,13 +52,13 @@ pub struct Server {
 impl Server {
     /// Starts a server, loading `file` as its RDB file if given. Prints a notice and returns `None`
     /// if the server is not installed.
-    pub fn start(make: Make, settings: &[&str], file: Option<&[u8]>) -> Option<Server> {
-        let dir = tempfile(make);
+    pub fn start(product: Product, settings: &[&str], file: Option<&[u8]>) -> Option<Server> {
+        let dir = tempfile(product);
         std::fs::create_dir_all(&dir).expect("a temporary folder can be made");
         if let Some(file) = file {
             std::fs::write(dir.join("dump.rdb"), file).expect("a file can be written");
         }
-        let started = Command::new(make.program())
+        let started = Command::new(product.program())
             .args(["--port", "0", "--unixsocket", "server.sock", "--save", "", "--daemonize", "no"])
             .args(settings)
             // SORT ALPHA follows the locale.
@@ -68,40 +68,40 @@ impl Server {
             .spawn();
         let mut process = match started {
             Err(error) if error.kind() == ErrorKind::NotFound => {
-                assert!(!make.is_required(), "{make:?} is not installed: run make tools");
-                eprintln!("{make:?} is not installed: nothing was compared (run make tools)");
+                assert!(!product.is_required(), "{product:?} is not installed: run make tools");
+                eprintln!("{product:?} is not installed: nothing was compared (run make tools)");
                 return None;
             }
             started => started.expect("a server can be started"),
         };
         let mut log = BufReader::new(process.stdout.take().expect("its output is piped"));
-        let mut said = String::new();
-        while !said.contains("eady to accept connections") {
-            let read = log.read_line(&mut said).expect("the server's log is readable");
-            assert!(read > 0, "{make:?} ended before it was ready: {said}");
+        let mut output = String::new();
+        while !output.contains("eady to accept connections") {
+            let read = log.read_line(&mut output).expect("the server's log is readable");
+            assert!(read > 0, "{product:?} ended before it was ready: {output}");
         }
         let stream = UnixStream::connect(dir.join("server.sock")).expect("it is ready");
         Some(Server { process, _log: log, dir, stream })
     }
 
     /// Sends one command and returns its reply.
-    pub fn words(&mut self, words: &[impl AsRef<[u8]>]) -> Reply {
-        self.all(&[words]).pop().expect("one reply for each command")
+    pub fn call(&mut self, words: &[impl AsRef<[u8]>]) -> Reply {
+        self.pipeline(&[words]).pop().expect("one reply for each command")
     }
 
     /// Pipelines several commands and returns their replies.
-    pub fn all<W: AsRef<[u8]>>(&mut self, commands: &[impl AsRef<[W]>]) -> Vec<Reply> {
+    pub fn pipeline<W: AsRef<[u8]>>(&mut self, commands: &[impl AsRef<[W]>]) -> Vec<Reply> {
         let mut request = Vec::new();
         for words in commands {
             encode_command(&mut request, words.as_ref().iter().map(AsRef::as_ref));
         }
         self.stream.write_all(&request).expect("the server listens");
-        let (mut received, mut piece) = (Vec::new(), vec![0; 64 * 1024]);
+        let (mut received, mut chunk) = (Vec::new(), vec![0; 64 * 1024]);
         let (mut replies, mut scanner) = (Vec::new(), ReplyScanner::default());
         while replies.len() < commands.len() {
-            let len = self.stream.read(&mut piece).unwrap_or(0);
-            assert!(len > 0, "the server closed the connection: {}", typed(commands));
-            received.extend_from_slice(&piece[..len]);
+            let len = self.stream.read(&mut chunk).unwrap_or(0);
+            assert!(len > 0, "the server closed the connection: {}", format_commands(commands));
+            received.extend_from_slice(&chunk[..len]);
             while let Some(len) = scanner.scan(&received).expect("a reply") {
                 replies.push(Reply::decode(&received[..len]).0);
                 received.drain(..len);
@@ -112,13 +112,13 @@ impl Server {
 
     /// Runs `SAVE` and returns the RDB file.
     pub fn save(&mut self) -> Vec<u8> {
-        assert_eq!(self.words(&["SAVE"]), Reply::Simple("OK".into()));
+        assert_eq!(self.call(&["SAVE"]), Reply::Simple("OK".into()));
         std::fs::read(self.dir.join("dump.rdb")).expect("SAVE writes it")
     }
 }
 
 /// Formats the commands for the failure message when the server closes the connection.
-fn typed<W: AsRef<[u8]>>(commands: &[impl AsRef<[W]>]) -> String {
+fn format_commands<W: AsRef<[u8]>>(commands: &[impl AsRef<[W]>]) -> String {
     let line = |words: &[W]| {
         words.iter().map(|word| quote(word.as_ref())).collect::<Vec<String>>().join(" ")
     };
@@ -126,11 +126,11 @@ fn typed<W: AsRef<[u8]>>(commands: &[impl AsRef<[W]>]) -> String {
 }
 
 /// Returns a unique temporary directory path.
-fn tempfile(make: Make) -> PathBuf {
+fn tempfile(product: Product) -> PathBuf {
     use std::sync::atomic::{AtomicUsize, Ordering};
     static STARTED: AtomicUsize = AtomicUsize::new(0);
     let number = STARTED.fetch_add(1, Ordering::Relaxed);
-    std::env::temp_dir().join(format!("oracle-{}-{make:?}-{number}", std::process::id()))
+    std::env::temp_dir().join(format!("oracle-{}-{product:?}-{number}", std::process::id()))
 }
 
 impl Drop for Server {

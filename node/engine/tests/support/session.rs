@@ -1,7 +1,7 @@
 //! A test client that runs commands on one engine the way a node does.
 
 use quoris_engine::effects::Effect;
-use quoris_engine::{Args, Engine, Interests, ReadAt, Run, Seeds, Settings, Stamp, VERSION};
+use quoris_engine::{Args, Engine, Interests, ReadParams, Run, Seeds, Settings, Stamp, VERSION};
 use quoris_resp::{Protocol, Writer, split_words};
 use quoris_script::LuaHost;
 
@@ -32,7 +32,7 @@ pub struct Session {
     /// Number of values that the last write returned for lazy freeing.
     pub garbage: usize,
     /// The accumulated replication stream for Redis replicas.
-    pub told: Vec<u8>,
+    pub propagated: Vec<u8>,
     /// The budget of each write and the limit of each reply to a read, in bytes.
     pub limit: Option<usize>,
 }
@@ -52,7 +52,7 @@ impl Session {
             interests: Interests { touched: true, notifications: true, ..Interests::default() },
             show_effects: false,
             garbage: 0,
-            told: Vec::new(),
+            propagated: Vec::new(),
             limit: None,
         }
     }
@@ -89,7 +89,7 @@ impl Session {
     }
 
     /// Runs a command given as a list of arguments.
-    pub fn words(&mut self, command: &[&[u8]]) -> Reply {
+    pub fn call(&mut self, command: &[&[u8]]) -> Reply {
         let (mut bytes, mut spans) = (Vec::new(), Vec::new());
         for word in command {
             let start = bytes.len() as u32;
@@ -115,7 +115,7 @@ impl Session {
                 Run::Read(_) => {
                     let mut writer = writer.with_limit(self.limit.unwrap_or(usize::MAX));
                     let Session { db, now_ms, seed, .. } = *self;
-                    let at = ReadAt { db, now_ms, expiry_ms: now_ms, seed, touches: true };
+                    let at = ReadParams { db, now_ms, expiry_ms: now_ms, seed, touches: true };
                     // The error has already been written as the reply.
                     let _ = self.engine.read(at, command, args, &mut writer);
                 }
@@ -133,7 +133,7 @@ impl Session {
                     // The error has already been written as the reply.
                     let _ = applying.run(self.db, command, args, &mut writer);
                     let mut finished = applying.finish();
-                    self.told.append(&mut finished.told.take());
+                    self.propagated.append(&mut finished.replication.take());
                     self.garbage = finished.garbage.len();
                     effects = finished.list;
                 }
@@ -180,7 +180,7 @@ fn render_effect(effect: &Effect) -> String {
         Effect::Flushed { db: None } => "  flushed all\n".into(),
         Effect::Settings => "  settings\n".into(),
         Effect::Functions => "  functions\n".into(),
-        Effect::Feed => "  feed\n".into(),
+        Effect::ReplicationStream => "  feed\n".into(),
         Effect::Verify => "  verify\n".into(),
         Effect::Slots => "  slots\n".into(),
     }

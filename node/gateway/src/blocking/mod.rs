@@ -27,6 +27,6 @@ mod serve;
 mod streams;
 mod waiter;
 
-pub(crate) use self::queues::{Queues, run};
-pub(crate) use self::streams::is_nothing;
-pub(crate) use self::waiter::{End, Wait, Waiter, may_wait};
+pub(crate) use self::queues::{BlockedClients, run};
+pub(crate) use self::streams::is_null_reply;
+pub(crate) use self::waiter::{UnblockReason, BlockState, Waiter, may_block};

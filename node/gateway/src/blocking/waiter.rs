@@ -1,49 +1,49 @@
 //! The state of one blocked command.
 
 use quoris_engine::commands::blocking;
-use quoris_engine::commands::streams::waiting;
-use quoris_engine::spec::{Begin, Find, Flags, Group};
+use quoris_engine::commands::streams::blocking_reads;
+use quoris_engine::spec::{BeginSearch, FindKeys, Flags, Group};
 use quoris_engine::{Args, CommandError, Engine, Run};
 use quoris_resp::{Span, encode_command};
 use tokio::time::{Duration, Instant};
 
-use crate::registry::Entry;
-use crate::turn::spans_of;
+use crate::registry::CommandEntry;
+use crate::batch::spans_of;
 
 /// Why a client is unblocked without being served, which determines its reply.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum End {
+pub(crate) enum UnblockReason {
     /// Reply with a null array.
     Timeout,
     /// Reply with this error.
     Error(CommandError),
     /// Reply with this error and close the connection, so that the client looks for the new leader.
-    Farewell(CommandError),
+    ErrorAndClose(CommandError),
 }
 
 /// Whether a session is blocked on keys.
 #[derive(Default)]
-pub(crate) enum Wait {
+pub(crate) enum BlockState {
     #[default]
     None,
     /// Its blocking command is in a batch. Holds the reason if it has already been unblocked.
-    Trying(Option<End>),
+    FirstAttempt(Option<UnblockReason>),
     /// The first attempt found nothing, and the session is queued on its keys.
-    Waiting(Box<Waiter>),
+    Blocked(Box<Waiter>),
 }
 
-impl Wait {
+impl BlockState {
     pub(crate) fn waiter(&self) -> Option<&Waiter> {
         match self {
-            Wait::Waiting(waiter) => Some(waiter),
-            Wait::None | Wait::Trying(_) => None,
+            BlockState::Blocked(waiter) => Some(waiter),
+            BlockState::None | BlockState::FirstAttempt(_) => None,
         }
     }
 
     pub(crate) fn waiter_mut(&mut self) -> Option<&mut Waiter> {
         match self {
-            Wait::Waiting(waiter) => Some(waiter),
-            Wait::None | Wait::Trying(_) => None,
+            BlockState::Blocked(waiter) => Some(waiter),
+            BlockState::None | BlockState::FirstAttempt(_) => None,
         }
     }
 }
@@ -60,27 +60,27 @@ pub(crate) struct Waiter {
     /// It is a read on a `READONLY` connection, which a follower may serve.
     pub(crate) is_readonly: bool,
     /// The consumer group of `XREADGROUP`.
-    pub(crate) consumers: Option<Vec<u8>>,
+    pub(crate) consumer_group: Option<Vec<u8>>,
     bytes: Vec<u8>,
     spans: Vec<Span>,
     /// The command as the client sent it if that differs from `bytes`, otherwise empty.
-    asked: Vec<u8>,
+    original: Vec<u8>,
     /// Argument indexes of the keys that it waits on.
     keys: Vec<usize>,
     /// Number of elements that a key must hold to serve it.
-    pub(crate) least: usize,
+    pub(crate) elements_min: usize,
     /// Arrival order within the key queues.
-    pub(crate) place: u64,
+    pub(crate) sequence: u64,
     pub(crate) deadline: Option<Instant>,
-    pub(crate) is_tried: bool,
+    pub(crate) attempt_in_flight: bool,
     /// Takes effect if the attempt in flight finds nothing.
-    pub(crate) end: Option<End>,
+    pub(crate) pending_unblock: Option<UnblockReason>,
 }
 
 impl Waiter {
     /// Creates the waiter for a command that just found nothing. Its timeout starts at `now`.
     pub(crate) fn new(
-        entry: &Entry,
+        entry: &CommandEntry,
         args: &Args<'_>,
         db: u16,
         (engine, now, now_ms): (&Engine, Instant, u64),
@@ -91,21 +91,21 @@ impl Waiter {
             group: entry.command.spec.group,
             is_reader: matches!(entry.command.run, Run::Read(_)),
             is_readonly: false,
-            consumers: None,
+            consumer_group: None,
             bytes: Vec::new(),
             spans: Vec::new(),
-            asked: Vec::new(),
+            original: Vec::new(),
             keys: Vec::new(),
-            least: 1,
-            place: 0,
+            elements_min: 1,
+            sequence: 0,
             deadline: None,
-            is_tried: false,
-            end: None,
+            attempt_in_flight: false,
+            pending_unblock: None,
         };
         let millis = if waiter.group == Group::Stream {
-            waiter.read_stream(args, waiting::waiting(engine, db, now_ms, *args))
+            waiter.init_stream_read(args, blocking_reads::blocked_read(engine, db, now_ms, *args))
         } else {
-            waiter.pop(entry, args)
+            waiter.init_pop(entry, args)
         };
         // A deadline that overflows the clock means no timeout.
         waiter.deadline = millis.and_then(|millis| now.checked_add(Duration::from_millis(millis)));
@@ -115,26 +115,26 @@ impl Waiter {
 
     /// Initializes the waiter for a list or sorted set command. Returns its timeout in
     /// milliseconds.
-    fn pop(&mut self, entry: &Entry, args: &Args<'_>) -> Option<u64> {
+    fn init_pop(&mut self, entry: &CommandEntry, args: &Args<'_>) -> Option<u64> {
         encode_command(&mut self.bytes, args.from(0));
         if let Some(spec) = &entry.command.spec.key_specs[0] {
             // The command has run once, so its arguments are valid.
             let _ = spec.find_in(args.len(), |word| args.get(word), &mut self.keys);
         }
-        self.least = blocking::least_elements(&entry.command.spec, args);
-        let word = blocking::timeout_word(&entry.command.spec, args);
+        self.elements_min = blocking::min_elements(&entry.command.spec, args);
+        let word = blocking::timeout_index(&entry.command.spec, args);
         blocking::timeout(args.get(word), 0).ok().flatten()
     }
 
     /// Initializes the waiter for a stream command. Returns its timeout in milliseconds.
-    fn read_stream(&mut self, args: &Args<'_>, waiting: Option<waiting::Waiting>) -> Option<u64> {
+    fn init_stream_read(&mut self, args: &Args<'_>, waiting: Option<blocking_reads::BlockedStreamRead>) -> Option<u64> {
         let waiting = waiting.expect("the command ran once and has a BLOCK option");
-        encode_command(&mut self.bytes, waiting.words.iter().map(Vec::as_slice));
-        if !args.from(0).eq(waiting.words.iter().map(Vec::as_slice)) {
-            encode_command(&mut self.asked, args.from(0));
+        encode_command(&mut self.bytes, waiting.retry_args.iter().map(Vec::as_slice));
+        if !args.from(0).eq(waiting.retry_args.iter().map(Vec::as_slice)) {
+            encode_command(&mut self.original, args.from(0));
         }
         self.keys = waiting.keys.collect();
-        self.consumers = waiting.group;
+        self.consumer_group = waiting.group;
         Some(waiting.block_ms).filter(|millis| *millis > 0)
     }
 
@@ -143,11 +143,11 @@ impl Waiter {
     }
 
     /// Calls `show` with the arguments as the client sent them.
-    pub(crate) fn with_asked<R>(&self, show: impl FnOnce(Args<'_>) -> R) -> R {
-        if self.asked.is_empty() {
+    pub(crate) fn with_original_args<R>(&self, show: impl FnOnce(Args<'_>) -> R) -> R {
+        if self.original.is_empty() {
             return show(self.args());
         }
-        show(Args::new(&self.asked, &spans_of(&self.asked)))
+        show(Args::new(&self.original, &spans_of(&self.original)))
     }
 
     pub(crate) fn keys(&self) -> impl Iterator<Item = &[u8]> {
@@ -155,31 +155,31 @@ impl Waiter {
     }
 
     /// Returns the command rewritten to name only `key`. Stream commands keep all of their keys.
-    pub(crate) fn attempt(&self, entry: &Entry, key: &[u8]) -> Vec<Vec<u8>> {
+    pub(crate) fn attempt_args(&self, entry: &CommandEntry, key: &[u8]) -> Vec<Vec<u8>> {
         let args = self.args();
         if self.group == Group::Stream {
             return args.from(0).map(<[u8]>::to_vec).collect();
         }
         let is_counted = entry.command.spec.key_specs[0].is_some_and(|spec| {
-            matches!((spec.begin, spec.find), (Begin::Index(_), Find::Count { .. }))
+            matches!((spec.begin, spec.find), (BeginSearch::Index(_), FindKeys::Count { .. }))
         });
         let first = self.keys.first().copied().unwrap_or(args.len());
-        let behind = self.keys.last().map_or(first, |last| last + 1);
+        let after_keys = self.keys.last().map_or(first, |last| last + 1);
         let mut words: Vec<Vec<u8>> = args.from(0).take(first).map(<[u8]>::to_vec).collect();
         if is_counted && let Some(count) = words.last_mut() {
             *count = b"1".to_vec();
         }
         words.push(key.to_vec());
-        words.extend(args.from(behind).map(<[u8]>::to_vec));
+        words.extend(args.from(after_keys).map(<[u8]>::to_vec));
         words
     }
 }
 
 /// Whether this command can block with these arguments.
 #[inline]
-pub(crate) fn may_wait(entry: &Entry, args: &Args<'_>) -> bool {
+pub(crate) fn may_block(entry: &CommandEntry, args: &Args<'_>) -> bool {
     let group = entry.command.spec.group;
-    entry.has(Flags::BLOCKING) && (group != Group::Stream || waiting::asks_to_wait(args))
+    entry.has(Flags::BLOCKING) && (group != Group::Stream || blocking_reads::has_block_option(args))
 }
 
 #[cfg(test)]
@@ -198,7 +198,7 @@ mod tests {
     }
 
     #[test]
-    fn an_attempt_is_for_one_key() {
+    fn attempt_names_a_single_key() {
         let registry = Registry::new(commands::FAMILIES);
         let table = [
             ("BLPOP a b c 2.5", "b", "BLPOP b 2.5"),
@@ -218,14 +218,14 @@ mod tests {
         ];
         for (line, key, expected) in table {
             let waiter = waiter(&registry, line);
-            let words = waiter.attempt(registry.entry(waiter.number), key.as_bytes());
+            let words = waiter.attempt_args(registry.entry(waiter.number), key.as_bytes());
             let words: Vec<_> = words.iter().map(|word| String::from_utf8_lossy(word)).collect();
             assert_eq!(words.join(" "), expected);
         }
     }
 
     #[test]
-    fn a_move_waits_for_its_source_only() {
+    fn blmove_waits_only_on_its_source() {
         let registry = Registry::new(commands::FAMILIES);
         let waiter = waiter(&registry, "BLMOVE a b LEFT LEFT 0");
         assert!(waiter.keys().eq([b"a"]));
@@ -233,9 +233,9 @@ mod tests {
     }
 
     #[test]
-    fn who_wants_several_elements_waits_for_as_many() {
+    fn blmovem_exactly_waits_for_the_requested_count() {
         let registry = Registry::new(commands::FAMILIES);
-        for (line, least) in [
+        for (line, elements_min) in [
             ("BLMOVEM a b LEFT LEFT 1 EXACTLY 3 BULK", 3),
             ("BLMOVEM a b LEFT LEFT 1 COUNT 3 BULK", 1),
             ("BLMOVEM a b LEFT LEFT 1", 1),
@@ -243,20 +243,20 @@ mod tests {
             ("BLPOP exactly 7", 1),
         ] {
             let waiter = waiter(&registry, line);
-            assert_eq!((waiter.least, waiter.deadline.is_some()), (least, true), "{line}");
+            assert_eq!((waiter.elements_min, waiter.deadline.is_some()), (elements_min, true), "{line}");
         }
     }
 
     #[test]
-    fn a_reader_waits_for_all_of_its_streams() {
+    fn xread_waits_on_all_of_its_streams() {
         let registry = Registry::new(commands::FAMILIES);
         let plain = waiter(&registry, "XREAD BLOCK 0 STREAMS a b 0 $");
         assert!(plain.keys().eq([b"a", b"b"]) && plain.is_reader);
-        assert_eq!((plain.deadline, &plain.consumers), (None, &None));
-        plain.with_asked(|args| assert_eq!(args.get(6), b"0"));
-        plain.with_asked(|args| assert_eq!(args.get(7), b"$"));
+        assert_eq!((plain.deadline, &plain.consumer_group), (None, &None));
+        plain.with_original_args(|args| assert_eq!(args.get(6), b"0"));
+        plain.with_original_args(|args| assert_eq!(args.get(7), b"$"));
         let consumer = waiter(&registry, "XREADGROUP GROUP g c BLOCK 10 STREAMS a >");
         assert!(consumer.deadline.is_some() && !consumer.is_reader);
-        assert_eq!(consumer.consumers.as_deref(), Some(&b"g"[..]));
+        assert_eq!(consumer.consumer_group.as_deref(), Some(&b"g"[..]));
     }
 }

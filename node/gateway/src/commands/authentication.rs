@@ -5,7 +5,7 @@ use quoris_engine::{Args, Result, error};
 use quoris_resp::Writer;
 
 use crate::registry::{NodeCommand, NodeCx, Outcome};
-use crate::replies;
+use crate::node_error;
 use crate::users::{Context, DEFAULT, Reason};
 
 pub(super) const COMMANDS: &[NodeCommand] = &[AUTH];
@@ -27,7 +27,7 @@ const AUTH: NodeCommand = NodeCommand::new(
 
 fn auth(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
     let (user, password) = match args.len() {
-        2 if cx.gateway.users.default().needs_none => return Err(replies::NO_PASSWORD_SET),
+        2 if cx.gateway.users.default().nopass => return Err(node_error::NO_PASSWORD_SET),
         2 => (DEFAULT, &args[1]),
         3 => (&args[1], &args[2]),
         _ => return Err(error::SYNTAX),
@@ -48,16 +48,16 @@ pub(super) fn authenticate(
     command: &[u8],
 ) -> Result {
     let (gateway, session) = (cx.gateway, cx.session);
-    let Some(user) = gateway.users.get(name).filter(|user| user.admits(password)) else {
+    let Some(user) = gateway.users.get(name).filter(|user| user.accepts_password(password)) else {
         let context = if session.in_exec.get() { Context::Multi } else { Context::TopLevel };
         let what = (command.to_vec(), name.to_vec());
-        gateway.note_refusal(session, Reason::Auth, context, what);
-        return Err(replies::WRONG_PASSWORD);
+        gateway.log_denial(session, Reason::Auth, context, what);
+        return Err(node_error::WRONG_PASSWORD);
     };
     if session.ticket.borrow().is_some() && gateway.free_client_slots() == 0 {
         session.close_after_reply();
-        return Err(replies::MAX_CLIENTS);
+        return Err(node_error::MAX_CLIENTS);
     }
-    session.assume(user, true);
+    session.set_user(user, true);
     Ok(())
 }

@@ -7,8 +7,8 @@ use quoris_engine::{Args, CommandError, Result};
 use quoris_resp::{Writer, parse_i64};
 
 use super::help;
-use super::slowlog::{COUNT_TOO_LOW, show};
-use crate::observe::Observe;
+use super::slowlog::{COUNT_TOO_LOW, write_entries};
+use crate::observe::Instruments;
 use crate::observe::slowlog::CommandLog;
 use crate::registry::{NodeCommand, NodeCx, Outcome};
 use crate::subcommands;
@@ -17,7 +17,7 @@ pub(super) const COMMANDS: &[NodeCommand] = &[COMMANDLOG];
 
 const FLAGS: Flags = Flags::ADMIN.or(Flags::LOADING).or(Flags::STALE);
 const ALL_NODES: &str = "request_policy:all_nodes";
-const UNSTEADY: &str = "nondeterministic_output";
+const NONDETERMINISTIC: &str = "nondeterministic_output";
 const TYPE: Arg = string("type");
 
 /// COMMANDLOG subcommand
@@ -36,7 +36,7 @@ const GET: NodeCommand = NodeCommand::new(
         .sub_args(&[integer("count"), TYPE])
         .flags(FLAGS)
         .complexity("O(N) where N is the number of entries returned")
-        .tips(&[ALL_NODES, UNSTEADY]),
+        .tips(&[ALL_NODES, NONDETERMINISTIC]),
     get,
 );
 
@@ -53,7 +53,7 @@ const LEN: NodeCommand = NodeCommand::new(
     Spec::new("len", Group::Server, "8.1.0", "Returns the number of entries in a command log.")
         .sub_args(&[TYPE])
         .flags(FLAGS)
-        .tips(&[ALL_NODES, "response_policy:agg_sum", UNSTEADY]),
+        .tips(&[ALL_NODES, "response_policy:agg_sum", NONDETERMINISTIC]),
     len,
 );
 
@@ -67,7 +67,7 @@ const RESET: NodeCommand = NodeCommand::new(
     reset,
 );
 
-const LINES: &[&str] = &[
+const HELP_LINES: &[&str] = &[
     "GET <count> <type>",
     "    Return top <count> entries of the specified <type> from the commandlog (-1 mean all).",
     "    Entries are made of:",
@@ -88,7 +88,7 @@ const BAD_TYPE: CommandError = CommandError::fixed(
 );
 
 /// Returns the log of the named type. `slow` is the same log that `SLOWLOG` shows.
-fn log<'a>(observe: &'a Observe, word: &[u8]) -> Result<&'a RefCell<CommandLog>> {
+fn log<'a>(observe: &'a Instruments, word: &[u8]) -> Result<&'a RefCell<CommandLog>> {
     match word.to_ascii_lowercase().as_slice() {
         b"slow" => Ok(&observe.slowlog),
         b"large-request" => Ok(&observe.large_requests.log),
@@ -99,22 +99,22 @@ fn log<'a>(observe: &'a Observe, word: &[u8]) -> Result<&'a RefCell<CommandLog>>
 
 fn get(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
     let count = parse_i64(&args[2]).filter(|count| *count >= -1).ok_or(COUNT_TOO_LOW)?;
-    show(&log(&cx.gateway.observe, &args[3])?.borrow(), count, reply);
+    write_entries(&log(&cx.gateway.instruments, &args[3])?.borrow(), count, reply);
     Ok(Outcome::Done)
 }
 
 fn show_help(_: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
-    help::write(reply, "COMMANDLOG", LINES);
+    help::write(reply, "COMMANDLOG", HELP_LINES);
     Ok(Outcome::Done)
 }
 
 fn len(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
-    reply.count(log(&cx.gateway.observe, &args[2])?.borrow().len());
+    reply.count(log(&cx.gateway.instruments, &args[2])?.borrow().len());
     Ok(Outcome::Done)
 }
 
 fn reset(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
-    log(&cx.gateway.observe, &args[2])?.borrow_mut().clear();
+    log(&cx.gateway.instruments, &args[2])?.borrow_mut().clear();
     reply.ok();
     Ok(Outcome::Done)
 }

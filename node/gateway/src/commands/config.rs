@@ -6,19 +6,19 @@
 
 use std::rc::Rc;
 
-use quoris_config::{Change, Config, SetError, ToldUser};
-use quoris_engine::access::Wording;
+use quoris_config::{Change, Config, SetError, ConfiguredUser};
+use quoris_engine::acl::RuleFormat;
 use quoris_engine::spec::{Flags, Group, Spec, block, string};
 use quoris_engine::{Args, CommandError, Result, Settings};
 use quoris_resp::Writer;
-use quoris_world::journal::Event;
+use quoris_world::event_log::Event;
 
 use super::help;
 use crate::connection::Ports;
-use crate::frontend::reads_count;
+use crate::frontend::reads_touch_keys;
 use crate::gateway::Gateway;
 use crate::registry::{NodeCommand, NodeCx, Outcome};
-use crate::replies;
+use crate::node_error;
 use crate::settings::{
     addresses_of, cluster_options_of, durability_of, encryption_of, log_sizes_of,
 };
@@ -89,13 +89,13 @@ const SET: NodeCommand = NodeCommand::new(
 pub(crate) const SETTING_COMMAND: &str = "quoris.setting";
 
 /// Directives that require the listeners to be rebound.
-const MOVING: [&str; 3] = ["port", "tls-port", "bind"];
+const LISTENER_DIRECTIVES: [&str; 3] = ["port", "tls-port", "bind"];
 /// The default user's password, which is cluster-wide.
 const PASSWORD: &str = "requirepass";
-const NO_SUCH_PORT: &str = "Unable to listen on this port. Check server logs.";
-const NO_SUCH_ADDRESS: &str = "Failed to bind to specified addresses.";
+const LISTEN_FAILED: &str = "Unable to listen on this port. Check server logs.";
+const BIND_FAILED: &str = "Failed to bind to specified addresses.";
 
-const LINES: &[&str] = &[
+const HELP_LINES: &[&str] = &[
     "GET <pattern>",
     "    Return parameters matching the glob-like <pattern> and their values.",
     "SET <directive> <value>",
@@ -110,11 +110,11 @@ fn get(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Ou
     let shard = &cx.gateway.shard;
     // An earlier command of this transaction may have changed a replicated setting.
     if cx.session.in_exec.get()
-        && shard.pending_settings.are_settled()
-        && shard.joined().is_some()
+        && shard.pending_settings.is_empty()
+        && shard.try_group().is_some()
         && shard.engine.try_borrow().is_ok()
     {
-        shard.follow_settings();
+        shard.sync_settings();
     }
     let patterns: Vec<_> = args.from(2).map(String::from_utf8_lossy).collect();
     let found = cx.gateway.config.borrow().get(patterns.iter().map(AsRef::as_ref));
@@ -127,16 +127,16 @@ fn get(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Ou
 }
 
 fn show_help(_: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
-    help::write(reply, "CONFIG", LINES);
+    help::write(reply, "CONFIG", HELP_LINES);
     Ok(Outcome::Done)
 }
 
 fn resetstat(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
     cx.gateway.stats.reset();
-    cx.gateway.observe.slots.reset();
+    cx.gateway.instruments.slots.reset();
     cx.gateway.defrag.moved.set(0);
     cx.gateway.shard.counts.reset();
-    cx.gateway.shard.reclaim.forget();
+    cx.gateway.shard.reclaim.reset_stats();
     cx.gateway.shard.budget.reset();
     cx.gateway.shard.engine.borrow().lookups().reset();
     reply.ok();
@@ -144,7 +144,7 @@ fn resetstat(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result
 }
 
 fn rewrite(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
-    tell_users(cx.gateway);
+    store_users_in_config(cx.gateway);
     let written = cx.gateway.config.borrow().rewrite();
     if let Err(error) = written {
         tracing::warn!(%error, "CONFIG REWRITE failed");
@@ -156,25 +156,25 @@ fn rewrite(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<O
 
 /// Copies the current users and roles into the configuration, unless they live in `aclfile` or were
 /// never configured.
-fn tell_users(gateway: &Gateway) {
+fn store_users_in_config(gateway: &Gateway) {
     let mut config = gateway.config.borrow_mut();
-    if config.aclfile().is_some() || !gateway.users.are_told(&config) {
+    if config.aclfile().is_some() || !gateway.users.has_configured_users(&config) {
         return;
     }
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-    let roster = gateway.users.roster();
-    let told = roster.describe(Wording::Exact).map(|((holder, name), rules)| ToldUser {
-        holder,
+    let roster = gateway.users.acl_table();
+    let configured = roster.describe(RuleFormat::Exact).map(|((holder, name), rules)| ConfiguredUser {
+        principal_kind: holder,
         name: text(name),
         rules: text(&rules).split(' ').map(str::to_owned).collect(),
     });
-    config.tell_users(told.collect());
+    config.set_users(configured.collect());
 }
 
 fn set(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
-    if cx.gateway.shard.joined().is_none() {
+    if cx.gateway.shard.try_group().is_none() {
         // The shard's replicated settings are not known yet.
-        return Err(replies::LOADING);
+        return Err(node_error::LOADING);
     }
     let words: Vec<&[u8]> = args.from(2).collect();
     let (pairs, []) = words.as_chunks::<2>() else {
@@ -184,41 +184,41 @@ fn set(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Ou
     let in_exec = cx.session.in_exec.get();
     let is_local = cx.session.peer.ip().is_loopback();
     let changed = cx.gateway.config.borrow_mut().set(&pairs, is_local);
-    let change = changed.map_err(refused)?;
+    let change = changed.map_err(to_command_error)?;
     change.notices.iter().for_each(|notice| tracing::warn!("CONFIG SET: {notice}"));
-    let leads = cx.gateway.shard.group().is_leader();
-    let request = replicated(&change, &cx.gateway.config.borrow());
-    let done = if leads { Ok(()) } else { check_follower(cx.gateway, &change) };
+    let is_leader = cx.gateway.shard.group().is_leader();
+    let request = setting_command(&change, &cx.gateway.config.borrow());
+    let done = if is_leader { Ok(()) } else { check_follower(cx.gateway, &change) };
     let names_tls = pairs.iter().any(|(name, _)| name.to_ascii_lowercase().starts_with(b"tls-"));
     if let Err(error) = done.and_then(|()| apply(cx.gateway, &change, names_tls)) {
         cx.gateway.config.borrow_mut().undo(change);
-        return Err(refused(error));
+        return Err(to_command_error(error));
     }
-    let moves = MOVING.into_iter().find(|name| change.includes(name));
-    let is_entry = request.len() > 1 && leads;
+    let listener_directive = LISTENER_DIRECTIVES.into_iter().find(|name| change.includes(name));
+    let is_entry = request.len() > 1 && is_leader;
     // Check the arguments, not the change: the cluster's password may differ from this node's
     // configuration.
     let is_password = pairs.iter().any(|(name, _)| name.eq_ignore_ascii_case(PASSWORD.as_bytes()));
     // Each of these is asynchronous and can fail, so at most one is allowed per call.
-    let slow = [moves.is_some(), is_entry, is_password].into_iter().filter(|is| *is).count();
+    let slow = [listener_directive.is_some(), is_entry, is_password].into_iter().filter(|is| *is).count();
     if slow > 0 && in_exec || slow > 1 {
-        take_back(cx.gateway, change);
-        return Err(if in_exec { replies::NOT_IN_EXEC } else { replies::MOVES_ALONE });
+        roll_back(cx.gateway, change);
+        return Err(if in_exec { node_error::NOT_IN_EXEC } else { node_error::CONFIG_NOT_COMBINABLE });
     }
     if is_password {
         return Ok(set_password(cx, change));
     }
-    if let Some(name) = moves {
+    if let Some(name) = listener_directive {
         let (gateway, session) = (Rc::clone(cx.gateway), Rc::clone(cx.session));
-        return Ok(Outcome::Later(Box::pin(async move {
+        return Ok(Outcome::Async(Box::pin(async move {
             let before = gateway.ports.get();
             let ports = ports_after(&change, &gateway.config.borrow(), before);
-            if listen_elsewhere(&gateway, ports).await.is_none() {
-                take_back(&gateway, change);
+            if rebind_listeners(&gateway, ports).await.is_none() {
+                roll_back(&gateway, change);
                 // Best effort: these ports worked before.
-                let _ = listen_elsewhere(&gateway, before).await;
-                let reason = if name == "bind" { NO_SUCH_ADDRESS } else { NO_SUCH_PORT };
-                return Err(refused(SetError::failed(name, reason)));
+                let _ = rebind_listeners(&gateway, before).await;
+                let reason = if name == "bind" { BIND_FAILED } else { LISTEN_FAILED };
+                return Err(to_command_error(SetError::failed(name, reason)));
             }
             commit(&gateway, &change);
             gateway.reply(&session, |reply| reply.simple("OK"));
@@ -256,17 +256,17 @@ fn set_password(cx: &NodeCx<'_>, change: Change) -> Outcome {
     let (gateway, session) = (Rc::clone(cx.gateway), Rc::clone(cx.session));
     let password =
         gateway.config.borrow().requirepass().map(|word| [b">", word.as_bytes()].concat());
-    Outcome::Later(Box::pin(async move {
-        let agreed = users::change(&gateway, |gateway| {
+    Outcome::Async(Box::pin(async move {
+        let committed = users::change(&gateway, |gateway| {
             let rules = [b"resetpass", password.as_deref().unwrap_or(b"nopass")];
             let before = gateway.users.default();
-            let user = before.with(rules, gateway.terms()).expect("every password is valid");
+            let user = before.with(rules, gateway.rule_context()).expect("every password is valid");
             // Propose nothing if the password is unchanged.
             let set =
-                users::Roster::of(Some(user).filter(|user| !user.is_like(&before)), Vec::new());
+                users::AclTable::of(Some(user).filter(|user| !user.has_same_rules(&before)), Vec::new());
             Ok(Edit { set, ..Edit::default() })
         });
-        if let Err(error) = agreed.await {
+        if let Err(error) = committed.await {
             gateway.config.borrow_mut().undo(change);
             return Err(error);
         }
@@ -293,7 +293,7 @@ fn commit(gateway: &Gateway, change: &Change) {
     for directive in change.changed.iter().map(|changed| changed.directive) {
         let value = if directive.sensitive { None } else { config.print(directive.name) };
         let value = value.unwrap_or_else(|| "(redacted)".to_owned());
-        gateway.journal.note(Event::config_changed(directive.name, &value));
+        gateway.event_log.record(Event::config_changed(directive.name, &value));
     }
 }
 
@@ -308,14 +308,14 @@ fn ports_after(change: &Change, config: &Config, before: Ports) -> Ports {
 
 /// Rebinds the listeners to the `bind` addresses and `ports`. Existing connections stay open.
 /// Returns `None` on failure.
-async fn listen_elsewhere(gateway: &Rc<Gateway>, ports: Ports) -> Option<()> {
+async fn rebind_listeners(gateway: &Rc<Gateway>, ports: Ports) -> Option<()> {
     let config = gateway.config.borrow().clone();
     let binds = addresses_of(&config).ok()?;
-    gateway.doors.close().await;
-    let opened = gateway.doors.open(&binds, ports).await;
+    gateway.listeners.close().await;
+    let opened = gateway.listeners.open(&binds, ports).await;
     let opened = opened.inspect_err(|error| tracing::warn!(%error, "CONFIG SET failed to bind a listener"));
     let (opened, ports) = opened.ok()?;
-    gateway.doors.accept(gateway, opened);
+    gateway.listeners.accept(gateway, opened);
     gateway.ports.set(ports);
     let cluster = gateway.cluster();
     // The bus port does not change.
@@ -327,15 +327,15 @@ async fn listen_elsewhere(gateway: &Rc<Gateway>, ports: Ports) -> Option<()> {
 }
 
 #[expect(clippy::needless_pass_by_value, reason = "the signature suits `map_err`")]
-fn refused(error: SetError) -> CommandError {
+fn to_command_error(error: SetError) -> CommandError {
     CommandError::text(error.to_string())
 }
 
 /// Rejects changes to replicated settings, which only the leader can make.
 fn check_follower(gateway: &Gateway, change: &Change) -> Result<(), SetError> {
     let engine = gateway.shard.engine.borrow();
-    let belongs = |name: &&str| change.includes(name) && engine.settings().get(name).is_some();
-    let Some(name) = Settings::NAMES.into_iter().find(belongs) else { return Ok(()) };
+    let is_replicated = |name: &&str| change.includes(name) && engine.settings().get(name).is_some();
+    let Some(name) = Settings::NAMES.into_iter().find(is_replicated) else { return Ok(()) };
     let leader = gateway.shard.group().leader();
     let leader = match leader.and_then(|leader| gateway.routes().client_address(leader, false)) {
         Some((host, port)) => format!("its leader, {host}:{port}"),
@@ -345,17 +345,17 @@ fn check_follower(gateway: &Gateway, change: &Change) -> Result<(), SetError> {
 }
 
 /// Reverts a change that has already been applied.
-fn take_back(gateway: &Gateway, change: Change) {
+fn roll_back(gateway: &Gateway, change: Change) {
     gateway.config.borrow_mut().undo(change);
     // If the previous TLS configuration cannot be restored, the current one stays in effect.
     let config = gateway.config.borrow();
     let _ = gateway.tls.configure(&config);
-    protect_bus(gateway, &config);
+    apply_bus_encryption(gateway, &config);
 }
 
-fn protect_bus(gateway: &Gateway, config: &Config) {
+fn apply_bus_encryption(gateway: &Gateway, config: &Config) {
     let cluster = gateway.cluster();
-    cluster.protect_bus(encryption_of(config, cluster.formation().encrypts()));
+    cluster.set_bus_encryption(encryption_of(config, cluster.formation().is_bus_encrypted()));
 }
 
 /// Applies the directives that components cache instead of reading them on use. If `names_tls` is
@@ -371,11 +371,11 @@ fn apply(gateway: &Gateway, change: &Change, names_tls: bool) -> Result<(), SetE
     if names_tls {
         let configured = gateway.tls.configure(&config);
         configured.map_err(|error| SetError::failed(error.directive, error.reason()))?;
-        protect_bus(gateway, &config);
+        apply_bus_encryption(gateway, &config);
     }
     if change.includes("maxclients") {
         let wanted = config.maxclients();
-        let possible = gateway.observe.process().clients_possible(wanted);
+        let possible = gateway.instruments.process().reserve_clients(wanted);
         if possible < wanted {
             let reason = format!(
                 "The operating system is not able to handle the specified number of clients, try with \
@@ -384,10 +384,10 @@ fn apply(gateway: &Gateway, change: &Change, names_tls: bool) -> Result<(), SetE
             return Err(SetError::failed("maxclients", reason));
         }
     }
-    gateway.shard.group().set_log_sizes(log_sizes_of(&config));
+    gateway.shard.group().set_compaction_limits(log_sizes_of(&config));
     gateway.resize_backlog();
     if change.includes("loglevel") {
-        gateway.observe.process().set_log_level(config.loglevel());
+        gateway.instruments.process().set_log_level(config.loglevel());
     }
     if change.includes("proto-max-bulk-len") {
         let bulk_bytes_max = config.proto_max_bulk_len();
@@ -402,16 +402,16 @@ fn apply(gateway: &Gateway, change: &Change, names_tls: bool) -> Result<(), SetE
     if change.includes("maxmemory") || change.includes("maxmemory-policy") {
         gateway.shard.memory_limit_changed();
     }
-    gateway.reads_count.set(reads_count(&config));
+    gateway.reads_touch_keys.set(reads_touch_keys(&config));
     gateway.stats.tracks_latency.set(config.latency_tracking());
-    gateway.observe.configure(&config);
+    gateway.instruments.configure(&config);
     gateway.configure_notifications();
     Ok(())
 }
 
 /// Builds the log command for the replicated settings in `change`. It has no arguments if there are
 /// none.
-fn replicated(change: &Change, config: &Config) -> Vec<Vec<u8>> {
+fn setting_command(change: &Change, config: &Config) -> Vec<Vec<u8>> {
     let mut words = vec![SETTING_COMMAND.as_bytes().to_vec()];
     for name in Settings::NAMES.into_iter().filter(|name| change.includes(name)) {
         let value = config.print(name).expect("a replicated setting is a directive");
@@ -434,7 +434,7 @@ mod tests {
     }
 
     #[test]
-    fn only_replicated_settings_become_an_entry() {
+    fn only_replicated_settings_are_logged() {
         let mut config = Config::default();
         let pairs: [(&[u8], &[u8]); 3] = [
             (b"maxclients", b"77"),
@@ -442,7 +442,7 @@ mod tests {
             (b"proto-max-bulk-len", b"2mb"),
         ];
         let change = config.set(&pairs, true).expect("valid values");
-        let words = replicated(&change, &config);
+        let words = setting_command(&change, &config);
         let expected =
             ["quoris.setting", "hash-max-listpack-entries", "5", "proto-max-bulk-len", "2097152"];
         assert_eq!(words, expected.map(|word| word.as_bytes().to_vec()));

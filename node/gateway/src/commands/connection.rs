@@ -111,11 +111,11 @@ fn select(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result
 }
 
 fn reset(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
-    cx.gateway.greet(cx.session);
+    cx.gateway.assign_default_user(cx.session);
     cx.session.reset();
-    cx.gateway.leave_transaction(cx.session);
-    cx.gateway.observe.remove_monitor(cx.session);
-    cx.gateway.pubsub.forget(cx.session);
+    cx.gateway.discard_transaction(cx.session);
+    cx.gateway.instruments.remove_monitor(cx.session);
+    cx.gateway.pubsub.unsubscribe_all(cx.session);
     cx.gateway.stop_tracking(cx.session);
     cx.gateway.trace_for(cx.session, None);
     // The writer still uses the previous protocol, but simple strings are the same in both.

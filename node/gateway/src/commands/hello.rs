@@ -6,7 +6,7 @@ use quoris_resp::{Protocol, Writer, parse_i64};
 
 use super::authentication::authenticate;
 use crate::registry::{NodeCommand, NodeCx, Outcome};
-use crate::replies;
+use crate::node_error;
 
 pub(super) const COMMANDS: &[NodeCommand] = &[HELLO];
 
@@ -36,17 +36,17 @@ const HELLO: NodeCommand = NodeCommand::new(
 fn hello(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
     let protocol = match args.try_get(1).map(parse_i64) {
         None => None,
-        Some(None) => return Err(replies::PROTOCOL_NOT_INTEGER),
+        Some(None) => return Err(node_error::PROTOCOL_NOT_INTEGER),
         Some(Some(2)) => Some(Protocol::Resp2),
         Some(Some(3)) => Some(Protocol::Resp3),
-        Some(Some(_)) => return Err(replies::UNSUPPORTED_PROTOCOL),
+        Some(Some(_)) => return Err(node_error::UNSUPPORTED_PROTOCOL),
     };
     let Options { credentials, name } = options(args)?;
     if let Some((user, password)) = credentials {
         authenticate(cx, user, password, &args[0])?;
     }
     if !cx.session.authenticated.get() {
-        return Err(replies::HELLO_NO_AUTH);
+        return Err(node_error::HELLO_NO_AUTH);
     }
     if let Some(name) = name {
         set_name(cx, name);
@@ -55,7 +55,7 @@ fn hello(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<
         cx.session.protocol.set(protocol);
         reply.set_protocol(protocol);
     }
-    greet(cx, reply);
+    write_server_properties(cx, reply);
     Ok(Outcome::Done)
 }
 
@@ -94,8 +94,8 @@ fn options(args: Args<'_>) -> Result<Options<'_>> {
 /// # Errors
 /// Returns Redis's error if the name has anything but printable ASCII characters without spaces.
 pub(super) fn check_name(name: &[u8]) -> Result {
-    let fits = name.iter().all(|byte| (b'!'..=b'~').contains(byte));
-    if fits { Ok(()) } else { Err(replies::BAD_CLIENT_NAME) }
+    let is_valid = name.iter().all(|byte| (b'!'..=b'~').contains(byte));
+    if is_valid { Ok(()) } else { Err(node_error::BAD_CLIENT_NAME) }
 }
 
 /// Sets the connection's name. An empty name clears it.
@@ -103,8 +103,8 @@ pub(super) fn set_name(cx: &NodeCx<'_>, name: &[u8]) {
     name.clone_into(&mut cx.session.name.borrow_mut());
 }
 
-fn greet(cx: &NodeCx<'_>, reply: &mut Writer<'_>) {
-    let leads = cx.gateway.shard.leads();
+fn write_server_properties(cx: &NodeCx<'_>, reply: &mut Writer<'_>) {
+    let is_leader = cx.gateway.shard.is_leader();
     let version = match cx.session.protocol.get() {
         Protocol::Resp2 => 2,
         Protocol::Resp3 => 3,
@@ -125,7 +125,7 @@ fn greet(cx: &NodeCx<'_>, reply: &mut Writer<'_>) {
         b"standalone"
     });
     reply.bulk(b"role");
-    reply.bulk(if leads { b"master" } else { b"replica" });
+    reply.bulk(if is_leader { b"master" } else { b"replica" });
     reply.bulk(b"modules");
     reply.array(0);
 }

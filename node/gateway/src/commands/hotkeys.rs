@@ -10,8 +10,8 @@ use quoris_resp::{Writer, parse_i64};
 use tokio::time::Instant;
 
 use super::help;
-use crate::observe::hotkeys::{Search, Wanted};
-use crate::observe::slots::SlotUse;
+use crate::observe::hotkeys::{HotKeysTracker, HotKeysOptions};
+use crate::observe::slots::ResourceUsage;
 use crate::process::CpuUse;
 use crate::registry::{NodeCommand, NodeCx, Outcome};
 use crate::subcommands;
@@ -88,7 +88,7 @@ const STOP: NodeCommand = NodeCommand::new(
     stop,
 );
 
-const LINES: &[&str] = &[
+const HELP_LINES: &[&str] = &[
     "START <METRICS count [CPU] [NET]> [COUNT k] [DURATION seconds] [SAMPLE ratio] [SLOTS count slot...]",
     "    Track the keys that use the most CPU time (CPU) or network traffic (NET).",
     "    * COUNT k: number of keys to return (default: 10).",
@@ -103,15 +103,15 @@ const LINES: &[&str] = &[
     "    Discard the results. Tracking must be stopped first.",
 ];
 
-const UNDER_WAY: CommandError =
+const ALREADY_TRACKING: CommandError =
     CommandError::fixed("ERR hotkey tracking session already in progress");
-const NOT_ENDED: CommandError =
+const NOT_STOPPED: CommandError =
     CommandError::fixed("ERR hotkey tracking session in progress, stop tracking first");
 const NO_METRICS: CommandError = CommandError::fixed("ERR METRICS parameter is required");
 const METRICS_COUNT: CommandError = CommandError::fixed("ERR METRICS count must be > 0 and <= 2");
 const METRICS_UNKNOWN: CommandError =
     CommandError::fixed("ERR METRICS no valid metrics passed. Supported: CPU|NET");
-const METRICS_FEWER: CommandError =
+const METRICS_MISSING: CommandError =
     CommandError::fixed("ERR METRICS count does not match number of metric types provided");
 const CPU_TWICE: CommandError = CommandError::fixed("ERR METRICS CPU defined more than once!");
 const NET_TWICE: CommandError = CommandError::fixed("ERR METRICS NET defined more than once!");
@@ -122,18 +122,18 @@ const BAD_RATIO: CommandError = CommandError::fixed("ERR SAMPLE ratio must be po
 const SLOTS_COUNT: CommandError =
     CommandError::fixed("ERR SLOTS count must be between 1 and 16384");
 const SLOTS_TWICE: CommandError = CommandError::fixed("ERR SLOTS parameter already specified");
-const SLOTS_FEWER: CommandError = CommandError::fixed("ERR not enough slot numbers provided");
+const SLOTS_MISSING: CommandError = CommandError::fixed("ERR not enough slot numbers provided");
 const SLOT_TWICE: CommandError = CommandError::fixed("ERR duplicate slot number");
 const BAD_SLOT: CommandError = CommandError::fixed("ERR Invalid or out of range slot");
 const NO_CLUSTER: CommandError =
     CommandError::fixed("ERR SLOTS parameter cannot be used in non-cluster mode");
 
-fn number(text: &[u8], most: i64, error: CommandError) -> Result<i64> {
-    parse_i64(text).filter(|number| (1..=most).contains(number)).ok_or(error)
+fn number(text: &[u8], max: i64, error: CommandError) -> Result<i64> {
+    parse_i64(text).filter(|number| (1..=max).contains(number)).ok_or(error)
 }
 
 /// Parses the arguments of `HOTKEYS START`.
-fn parse(args: &Args<'_>) -> Result<Wanted> {
+fn parse(args: &Args<'_>) -> Result<HotKeysOptions> {
     let is = |at: usize, word: &str| {
         args.try_get(at).is_some_and(|found| found.eq_ignore_ascii_case(word.as_bytes()))
     };
@@ -141,7 +141,7 @@ fn parse(args: &Args<'_>) -> Result<Wanted> {
         return Err(NO_METRICS);
     }
     let metrics = number(args.get(3), 2, METRICS_COUNT)? as usize;
-    let mut wanted = Wanted {
+    let mut options = HotKeysOptions {
         by_time: false,
         by_traffic: false,
         count: 10,
@@ -152,9 +152,9 @@ fn parse(args: &Args<'_>) -> Result<Wanted> {
     let mut at = 4;
     for _ in 0..metrics {
         let (metric, twice) = match () {
-            () if is(at, "cpu") => (&mut wanted.by_time, CPU_TWICE),
-            () if is(at, "net") => (&mut wanted.by_traffic, NET_TWICE),
-            () if at == args.len() => return Err(METRICS_FEWER),
+            () if is(at, "cpu") => (&mut options.by_time, CPU_TWICE),
+            () if is(at, "net") => (&mut options.by_traffic, NET_TWICE),
+            () if at == args.len() => return Err(METRICS_MISSING),
             () => return Err(METRICS_UNKNOWN),
         };
         if std::mem::replace(metric, true) {
@@ -165,32 +165,32 @@ fn parse(args: &Args<'_>) -> Result<Wanted> {
     while at < args.len() {
         let value = args.try_get(at + 1).ok_or(SYNTAX)?;
         if is(at, "count") {
-            wanted.count = number(value, 64, BAD_COUNT)? as usize;
+            options.count = number(value, 64, BAD_COUNT)? as usize;
         } else if is(at, "duration") {
             let seconds = number(value, 1_000_000, BAD_DURATION)?.unsigned_abs();
-            wanted.duration = Some(Duration::from_secs(seconds));
+            options.duration = Some(Duration::from_secs(seconds));
         } else if is(at, "sample") {
-            wanted.ratio = number(value, i32::MAX.into(), BAD_RATIO)?.unsigned_abs();
+            options.ratio = number(value, i32::MAX.into(), BAD_RATIO)?.unsigned_abs();
         } else if is(at, "slots") {
-            if wanted.slots.is_some() {
+            if options.slots.is_some() {
                 return Err(SLOTS_TWICE);
             }
             let slots = slots(args, at + 1)?;
             at += slots.len();
-            wanted.slots = Some(slots);
+            options.slots = Some(slots);
         } else {
             return Err(SYNTAX);
         }
         at += 2;
     }
-    Ok(wanted)
+    Ok(options)
 }
 
 /// Parses the slot count at argument `at` and the slots that follow it.
 fn slots(args: &Args<'_>, at: usize) -> Result<BTreeSet<u16>> {
     let count = number(args.get(at), SLOT_COUNT as i64, SLOTS_COUNT)? as usize;
     if args.len() - at - 1 < count {
-        return Err(SLOTS_FEWER);
+        return Err(SLOTS_MISSING);
     }
     let mut slots = BTreeSet::new();
     for text in args.from(at + 1).take(count) {
@@ -205,24 +205,24 @@ fn slots(args: &Args<'_>, at: usize) -> Result<BTreeSet<u16>> {
 
 fn start(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
     let gateway = cx.gateway;
-    gateway.end_search_if_due();
-    if gateway.observe.hotkeys.is_on() {
-        return Err(UNDER_WAY);
+    gateway.stop_hotkeys_if_due();
+    if gateway.instruments.hotkeys.is_on() {
+        return Err(ALREADY_TRACKING);
     }
-    let wanted = parse(&args)?;
-    if wanted.slots.is_some() && !gateway.cluster().options().is_enabled {
+    let options = parse(&args)?;
+    if options.slots.is_some() && !gateway.cluster().options().is_enabled {
         return Err(NO_CLUSTER);
     }
-    let cpu = gateway.observe.process().cpu();
-    let search = Search::new(wanted, Instant::now(), gateway.clock.unix_ms(), cpu);
-    gateway.observe.begin_search(search);
+    let cpu = gateway.instruments.process().cpu();
+    let search = HotKeysTracker::new(options, Instant::now(), gateway.clock.unix_ms(), cpu);
+    gateway.instruments.start_hotkeys(search);
     reply.ok();
     Ok(Outcome::Done)
 }
 
 fn stop(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
-    cx.gateway.end_search_if_due();
-    if cx.gateway.observe.end_search(Instant::now()) {
+    cx.gateway.stop_hotkeys_if_due();
+    if cx.gateway.instruments.stop_hotkeys(Instant::now()) {
         reply.ok();
     } else {
         reply.null();
@@ -231,45 +231,45 @@ fn stop(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outc
 }
 
 fn reset(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
-    cx.gateway.end_search_if_due();
-    if cx.gateway.observe.hotkeys.is_on() {
-        return Err(NOT_ENDED);
+    cx.gateway.stop_hotkeys_if_due();
+    if cx.gateway.instruments.hotkeys.is_on() {
+        return Err(NOT_STOPPED);
     }
-    cx.gateway.observe.hotkeys.search.take();
+    cx.gateway.instruments.hotkeys.tracker.take();
     reply.ok();
     Ok(Outcome::Done)
 }
 
 fn show_help(_: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
-    help::write(reply, "HOTKEYS", LINES);
+    help::write(reply, "HOTKEYS", HELP_LINES);
     Ok(Outcome::Done)
 }
 
 fn get(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
-    cx.gateway.end_search_if_due();
-    let search = cx.gateway.observe.hotkeys.search.borrow();
+    cx.gateway.stop_hotkeys_if_due();
+    let search = cx.gateway.instruments.hotkeys.tracker.borrow();
     let Some(search) = &*search else {
         reply.null();
         return Ok(Outcome::Done);
     };
     let passed = || {
-        let took = Instant::now().saturating_duration_since(search.since);
-        (took, cx.gateway.observe.process().cpu())
+        let elapsed = Instant::now().saturating_duration_since(search.since);
+        (elapsed, cx.gateway.instruments.process().cpu())
     };
-    let (took, cpu) = search.ended.unwrap_or_else(passed);
-    let figures = figures(search, took, cpu);
+    let (elapsed, cpu) = search.ended.unwrap_or_else(passed);
+    let fields = numeric_fields(search, elapsed, cpu);
     let lists = [
-        (search.wanted.by_time, "by-cpu-time-us", SlotUse::micros as fn(&SlotUse) -> u64),
-        (search.wanted.by_traffic, "by-net-bytes", SlotUse::bytes),
+        (search.options.by_time, "by-cpu-time-us", ResourceUsage::micros as fn(&ResourceUsage) -> u64),
+        (search.options.by_traffic, "by-net-bytes", ResourceUsage::bytes),
     ];
     let lists = lists.into_iter().filter(|(is_wanted, _, _)| *is_wanted);
     reply.array(1);
-    reply.map(3 + figures.len() + lists.clone().count());
+    reply.map(3 + fields.len() + lists.clone().count());
     write_number(reply, "tracking-active", u64::from(search.ended.is_none()));
-    write_number(reply, "sample-ratio", search.wanted.ratio);
+    write_number(reply, "sample-ratio", search.options.ratio);
     reply.bulk(b"selected-slots");
-    write_slots(reply, search.wanted.slots.as_ref());
-    figures.iter().for_each(|(name, number)| write_number(reply, name, *number));
+    write_slots(reply, search.options.slots.as_ref());
+    fields.iter().for_each(|(name, number)| write_number(reply, name, *number));
     for (_, name, measure) in lists {
         let top = search.top(measure);
         reply.bulk(name.as_bytes());
@@ -283,38 +283,38 @@ fn get(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outco
 }
 
 /// Returns the numeric fields of the `HOTKEYS GET` reply.
-fn figures(search: &Search, took: Duration, cpu: CpuUse) -> Vec<(&'static str, u64)> {
-    let wanted = &search.wanted;
-    let (is_selected, is_sampled) = (wanted.slots.is_some(), wanted.ratio > 1);
+fn numeric_fields(search: &HotKeysTracker, elapsed: Duration, cpu: CpuUse) -> Vec<(&'static str, u64)> {
+    let options = &search.options;
+    let (is_selected, is_sampled) = (options.slots.is_some(), options.ratio > 1);
     let millis = |now: Duration, before: Duration| now.saturating_sub(before).as_millis() as u64;
     let (all, selected, sampled) = (search.all, search.selected, search.sampled);
-    let figures = [
+    let fields = [
         (
-            wanted.by_time && is_selected && is_sampled,
+            options.by_time && is_selected && is_sampled,
             "sampled-commands-selected-slots-us",
             sampled.micros(),
         ),
-        (wanted.by_time && is_selected, "all-commands-selected-slots-us", selected.micros()),
+        (options.by_time && is_selected, "all-commands-selected-slots-us", selected.micros()),
         (true, "all-commands-all-slots-us", all.micros()),
         (
-            wanted.by_traffic && is_selected && is_sampled,
+            options.by_traffic && is_selected && is_sampled,
             "net-bytes-sampled-commands-selected-slots",
             sampled.bytes(),
         ),
         (
-            wanted.by_traffic && is_selected,
+            options.by_traffic && is_selected,
             "net-bytes-all-commands-selected-slots",
             selected.bytes(),
         ),
         (true, "net-bytes-all-commands-all-slots", all.bytes()),
         (true, "collection-start-time-unix-ms", search.since_ms),
-        (true, "collection-duration-ms", took.as_millis() as u64),
-        (wanted.by_time, "total-cpu-time-user-ms", millis(cpu.user, search.cpu.user)),
-        (wanted.by_time, "total-cpu-time-sys-ms", millis(cpu.system, search.cpu.system)),
-        (wanted.by_traffic, "total-net-bytes", sampled.bytes()),
+        (true, "collection-duration-ms", elapsed.as_millis() as u64),
+        (options.by_time, "total-cpu-time-user-ms", millis(cpu.user, search.cpu.user)),
+        (options.by_time, "total-cpu-time-sys-ms", millis(cpu.system, search.cpu.system)),
+        (options.by_traffic, "total-net-bytes", sampled.bytes()),
     ];
-    let told = figures.into_iter().filter(|(is_told, _, _)| *is_told);
-    told.map(|(_, name, number)| (name, number)).collect()
+    let included = fields.into_iter().filter(|(is_included, _, _)| *is_included);
+    included.map(|(_, name, number)| (name, number)).collect()
 }
 
 fn write_number(reply: &mut Writer<'_>, name: &str, number: u64) {

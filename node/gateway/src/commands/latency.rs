@@ -5,7 +5,7 @@ use quoris_engine::{Args, CommandError, Result};
 use quoris_resp::Writer;
 
 use super::help;
-use crate::registry::{Entry, NodeCommand, NodeCx, Outcome};
+use crate::registry::{CommandEntry, NodeCommand, NodeCx, Outcome};
 use crate::stats::{CommandStats, Histogram};
 use crate::subcommands;
 
@@ -75,7 +75,7 @@ const RESET: NodeCommand = NodeCommand::new(
     reset,
 );
 
-const LINES: &[&str] = &[
+const HELP_LINES: &[&str] = &[
     "DOCTOR",
     "    Return a human readable latency analysis report.",
     "GRAPH <event>",
@@ -94,13 +94,13 @@ const LINES: &[&str] = &[
 
 fn doctor(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
     let threshold_ms = cx.gateway.config.borrow().latency_monitor_threshold();
-    let report = cx.gateway.observe.latency.borrow().report(threshold_ms);
+    let report = cx.gateway.instruments.latency.borrow().report(threshold_ms);
     reply.verbatim("txt", report.as_bytes());
     Ok(Outcome::Done)
 }
 
 fn graph(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
-    let latency = cx.gateway.observe.latency.borrow();
+    let latency = cx.gateway.instruments.latency.borrow();
     let (name, series) = latency.get(&args[2]).ok_or_else(|| {
         let event = String::from_utf8_lossy(&args[2]);
         CommandError::text(format!("ERR No samples available for event '{event}'"))
@@ -111,12 +111,12 @@ fn graph(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<
 }
 
 fn show_help(_: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
-    help::write(reply, "LATENCY", LINES);
+    help::write(reply, "LATENCY", HELP_LINES);
     Ok(Outcome::Done)
 }
 
 fn history(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
-    let latency = cx.gateway.observe.latency.borrow();
+    let latency = cx.gateway.instruments.latency.borrow();
     let Some((_, series)) = latency.get(&args[2]) else {
         reply.array(0);
         return Ok(Outcome::Done);
@@ -131,7 +131,7 @@ fn history(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resul
 }
 
 fn latest(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
-    let latency = cx.gateway.observe.latency.borrow();
+    let latency = cx.gateway.instruments.latency.borrow();
     reply.array(latency.events().len());
     for (event, series) in latency.events() {
         let last = series.last();
@@ -145,7 +145,7 @@ fn latest(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Ou
 }
 
 fn reset(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
-    let mut latency = cx.gateway.observe.latency.borrow_mut();
+    let mut latency = cx.gateway.instruments.latency.borrow_mut();
     let count = match args.len() {
         2 => latency.clear(),
         _ => args.from(2).filter(|event| latency.remove(event)).count(),
@@ -156,7 +156,7 @@ fn reset(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<
 
 fn histogram(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
     let registry = &cx.gateway.registry;
-    let wanted = |entry: &Entry| {
+    let wanted = |entry: &CommandEntry| {
         let names = |word: &[u8]| {
             let container = entry.container.unwrap_or_default();
             word.eq_ignore_ascii_case(entry.full_name().as_bytes())
@@ -212,7 +212,7 @@ mod tests {
     use crate::stats::Histogram;
 
     #[test]
-    fn buckets_are_named_as_redis_names_them() {
+    fn bucket_labels_match_redis() {
         let mut histogram = Histogram::default();
         for nanos in [900, 1_900, 7_000, 15_000, 30_000, 60_000, 500_000, 520_000] {
             histogram.record(nanos, 1);

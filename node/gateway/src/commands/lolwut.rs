@@ -59,7 +59,7 @@ fn picture(seed: u64) -> String {
 #[cfg(test)]
 mod tests {
     #[test]
-    fn a_picture_has_its_size() {
+    fn picture_has_fixed_dimensions() {
         for seed in 0..20 {
             let text = super::picture(seed);
             assert_eq!(text.lines().count(), super::SIZE.1);

@@ -72,7 +72,7 @@ const USAGE: NodeCommand = NodeCommand::reading(
     usage,
 );
 
-const LINES: &[&str] = &[
+const HELP_LINES: &[&str] = &[
     "DOCTOR",
     "    Return memory problems reports.",
     "MALLOC-STATS",
@@ -106,8 +106,8 @@ fn usage(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
 }
 
 fn doctor(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
-    let memory = cx.gateway.observe.memory_now(cx.gateway.clock.unix_ms());
-    let peak = cx.gateway.observe.memory_peak.get();
+    let memory = cx.gateway.instruments.memory_now(cx.gateway.clock.unix_ms());
+    let peak = cx.gateway.instruments.memory_peak.get();
     let mut text = String::new();
     if memory.allocated < 5 << 20 {
         text.push_str("This node holds too little data for a memory analysis.\n");
@@ -131,25 +131,25 @@ fn doctor(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Ou
 }
 
 fn show_help(_: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
-    help::write(reply, "MEMORY", LINES);
+    help::write(reply, "MEMORY", HELP_LINES);
     Ok(Outcome::Done)
 }
 
 fn malloc_stats(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
-    let report = cx.gateway.observe.process().allocator_report();
+    let report = cx.gateway.instruments.process().allocator_report();
     let report = report.as_deref().unwrap_or("Stats not supported for the current allocator");
     reply.verbatim("txt", report.as_bytes());
     Ok(Outcome::Done)
 }
 
 fn purge(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
-    cx.gateway.observe.process().purge();
+    cx.gateway.instruments.process().purge();
     reply.ok();
     Ok(Outcome::Done)
 }
 
 fn stats(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
-    let observe = &cx.gateway.observe;
+    let observe = &cx.gateway.instruments;
     let memory = observe.memory_now(cx.gateway.clock.unix_ms());
     let (start, peak) = (observe.memory_start.get(), observe.memory_peak.get());
     let engine = cx.gateway.shard.engine.borrow();
@@ -157,11 +157,11 @@ fn stats(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Out
     let databases = (0..keyspace.database_count()).map(|number| keyspace.database(number));
     let keys: usize = databases.map(quoris_engine::keyspace::Database::len).sum();
     let dataset = memory.allocated.saturating_sub(start);
-    let scripting = engine.scripting_facts();
-    let difference = |of: u64, from: u64| Figure::Bytes(of as i64 - from as i64);
-    let ratio = |of, by| Figure::Share(share(of, by));
-    let bytes = |bytes: u64| Figure::Bytes(bytes as i64);
-    let figures = [
+    let scripting = engine.scripting_stats();
+    let difference = |of: u64, from: u64| StatValue::Bytes(of as i64 - from as i64);
+    let ratio = |of, by| StatValue::Ratio(ratio_of(of, by));
+    let bytes = |bytes: u64| StatValue::Bytes(bytes as i64);
+    let fields = [
         ("peak.allocated", bytes(peak)),
         ("total.allocated", bytes(memory.allocated)),
         ("startup.allocated", bytes(start)),
@@ -181,8 +181,8 @@ fn stats(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Out
         ("keys.count", bytes(keys as u64)),
         ("keys.bytes-per-key", bytes(if keys == 0 { 0 } else { dataset / keys as u64 })),
         ("dataset.bytes", bytes(dataset)),
-        ("dataset.percentage", Figure::Share(share(dataset, memory.allocated) * 100.0)),
-        ("peak.percentage", Figure::Share(share(memory.allocated, peak) * 100.0)),
+        ("dataset.percentage", StatValue::Ratio(ratio_of(dataset, memory.allocated) * 100.0)),
+        ("peak.percentage", StatValue::Ratio(ratio_of(memory.allocated, peak) * 100.0)),
         ("allocator.allocated", bytes(memory.allocated)),
         ("allocator.active", bytes(memory.active)),
         ("allocator.resident", bytes(memory.resident)),
@@ -197,23 +197,23 @@ fn stats(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Out
         ("fragmentation.bytes", difference(memory.rss, memory.allocated)),
         ("quoris.entry.bytes", bytes(keyspace.used_bytes() as u64)),
     ];
-    reply.map(figures.len());
-    for (name, figure) in figures {
+    reply.map(fields.len());
+    for (name, value) in fields {
         reply.bulk(name.as_bytes());
-        match figure {
-            Figure::Bytes(bytes) => reply.integer(bytes),
-            Figure::Share(share) => reply.double(share),
+        match value {
+            StatValue::Bytes(bytes) => reply.integer(bytes),
+            StatValue::Ratio(share) => reply.double(share),
         }
     }
     Ok(Outcome::Done)
 }
 
 /// A value in the `MEMORY STATS` reply.
-enum Figure {
+enum StatValue {
     Bytes(i64),
-    Share(f64),
+    Ratio(f64),
 }
 
-fn share(of: u64, all: u64) -> f64 {
+fn ratio_of(of: u64, all: u64) -> f64 {
     if all == 0 { 0.0 } else { of as f64 / all as f64 }
 }

@@ -5,7 +5,7 @@
 //! handlers.
 
 mod acl;
-mod asynchronous;
+mod replicaof;
 mod authentication;
 pub(crate) mod client;
 pub(crate) mod cluster;
@@ -34,7 +34,7 @@ use crate::registry::NodeCommand;
 /// Every command of the node.
 pub static FAMILIES: &[&[NodeCommand]] = &[
     acl::COMMANDS,
-    asynchronous::COMMANDS,
+    replicaof::COMMANDS,
     authentication::COMMANDS,
     client::COMMANDS,
     cluster::COMMANDS,
@@ -54,7 +54,7 @@ pub static FAMILIES: &[&[NodeCommand]] = &[
     monitor::COMMANDS,
     persistence::COMMANDS,
     pubsub::COMMANDS,
-    crate::replicas::COMMANDS,
+    crate::psync::COMMANDS,
     replication::COMMANDS,
     server::COMMANDS,
     slowlog::COMMANDS,

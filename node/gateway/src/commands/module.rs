@@ -6,12 +6,12 @@ use quoris_resp::Writer;
 
 use super::help;
 use crate::registry::{NodeCommand, NodeCx, Outcome};
-use crate::{replies, subcommands};
+use crate::{node_error, subcommands};
 
 pub(super) const COMMANDS: &[NodeCommand] = &[MODULE];
 
-const REFUSED: Flags = Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::NO_ASYNC_LOADING);
-const NEVER: &str = "Always rejected: third-party native code could make replicas diverge.";
+const LOAD_FLAGS: Flags = Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::NO_ASYNC_LOADING);
+const UNSUPPORTED_NOTE: &str = "Always rejected: third-party native code could make replicas diverge.";
 
 /// MODULE subcommand
 const MODULE: NodeCommand = NodeCommand::container(
@@ -47,8 +47,8 @@ const LIST: NodeCommand = NodeCommand::new(
 const LOAD: NodeCommand = NodeCommand::new(
     sub("load", "4.0.0", "Loads a module.")
         .sub_args(&[string("path"), string("arg").optional().multiple()])
-        .differs(NEVER)
-        .flags(REFUSED),
+        .differs(UNSUPPORTED_NOTE)
+        .flags(LOAD_FLAGS),
     refuse,
 );
 
@@ -62,8 +62,8 @@ const LOADEX: NodeCommand = NodeCommand::new(
                 .optional(),
             string("args").after("ARGS").optional().multiple(),
         ])
-        .differs(NEVER)
-        .flags(REFUSED),
+        .differs(UNSUPPORTED_NOTE)
+        .flags(LOAD_FLAGS),
     refuse,
 );
 
@@ -72,11 +72,11 @@ const UNLOAD: NodeCommand = NodeCommand::new(
     sub("unload", "4.0.0", "Unloads a module.")
         .sub_args(&[string("name")])
         .differs("Always rejected: no modules can be loaded.")
-        .flags(REFUSED),
+        .flags(LOAD_FLAGS),
     refuse,
 );
 
-const LINES: &[&str] = &[
+const HELP_LINES: &[&str] = &[
     "LIST",
     "    Return a list of loaded modules.",
     "LOAD <path> [<arg> ...]",
@@ -88,7 +88,7 @@ const LINES: &[&str] = &[
 ];
 
 fn show_help(_: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
-    help::write(reply, "MODULE", LINES);
+    help::write(reply, "MODULE", HELP_LINES);
     Ok(Outcome::Done)
 }
 
@@ -98,5 +98,5 @@ fn list(_: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outco
 }
 
 fn refuse(_: &mut NodeCx<'_>, _: Args<'_>, _: &mut Writer<'_>) -> Result<Outcome> {
-    Err(replies::NO_MODULES)
+    Err(node_error::NO_MODULES)
 }

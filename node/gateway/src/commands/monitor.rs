@@ -5,7 +5,7 @@ use quoris_engine::{Args, Result};
 use quoris_resp::Writer;
 
 use crate::registry::{NodeCommand, NodeCx, Outcome};
-use crate::replies;
+use crate::node_error;
 
 pub(super) const COMMANDS: &[NodeCommand] = &[MONITOR];
 
@@ -19,9 +19,9 @@ const MONITOR: NodeCommand = NodeCommand::new(
 
 fn monitor(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
     if cx.session.in_exec.get() {
-        return Err(replies::MONITOR_DENIED);
+        return Err(node_error::MONITOR_DENIED);
     }
-    cx.gateway.observe.add_monitor(cx.session);
+    cx.gateway.instruments.add_monitor(cx.session);
     reply.ok();
     Ok(Outcome::Done)
 }

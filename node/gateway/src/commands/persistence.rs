@@ -5,10 +5,10 @@ use std::rc::Rc;
 use quoris_engine::spec::{Categories, Flags, Group, Spec, token};
 use quoris_engine::{Args, Result, error};
 use quoris_resp::Writer;
-use quoris_shard::Purpose;
+use quoris_shard::SaveKind;
 
 use crate::registry::{NodeCommand, NodeCx, Outcome};
-use crate::replies;
+use crate::node_error;
 
 pub(super) const COMMANDS: &[NodeCommand] = &[SAVE, BGSAVE, LASTSAVE, BGREWRITEAOF];
 
@@ -53,16 +53,16 @@ const BGREWRITEAOF: NodeCommand = NodeCommand::new(
 fn save(cx: &mut NodeCx<'_>, _: Args<'_>, _: &mut Writer<'_>) -> Result<Outcome> {
     let saves = &cx.gateway.shard.saves;
     if saves.job().is_some() {
-        return Err(replies::SAVING);
+        return Err(node_error::SAVING);
     }
     let mut ended = saves.ended();
-    saves.begin(Purpose::Save);
+    saves.begin(SaveKind::Save);
     let (gateway, session) = (Rc::clone(cx.gateway), Rc::clone(cx.session));
-    Ok(Outcome::Later(Box::pin(async move {
+    Ok(Outcome::Async(Box::pin(async move {
         // Cannot fail: the sender lives as long as the node.
         let _ = ended.changed().await;
-        if gateway.shard.saves.record(Purpose::Save).failed {
-            return Err(replies::SAVE_FAILED);
+        if gateway.shard.saves.stats(SaveKind::Save).failed {
+            return Err(node_error::SAVE_FAILED);
         }
         gateway.reply(&session, |reply| reply.simple("OK"));
         Ok(())
@@ -70,23 +70,23 @@ fn save(cx: &mut NodeCx<'_>, _: Args<'_>, _: &mut Writer<'_>) -> Result<Outcome>
 }
 
 fn bgsave(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
-    let waits = match args.len() {
+    let may_schedule = match args.len() {
         1 => false,
         2 if args[1].eq_ignore_ascii_case(b"schedule") => true,
         _ => return Err(error::SYNTAX),
     };
     let saves = &cx.gateway.shard.saves;
-    match saves.job().map(|job| job.purpose) {
+    match saves.job().map(|job| job.kind) {
         None => {
-            saves.begin(Purpose::Save);
+            saves.begin(SaveKind::Save);
             reply.simple("Background saving started");
         }
-        Some(Purpose::Rewrite) if waits => {
-            saves.schedule(Purpose::Save);
+        Some(SaveKind::Rewrite) if may_schedule => {
+            saves.schedule(SaveKind::Save);
             reply.simple("Background saving scheduled");
         }
-        Some(Purpose::Rewrite) => return Err(replies::REWRITING_NOW),
-        Some(Purpose::Save) => return Err(replies::SAVING),
+        Some(SaveKind::Rewrite) => return Err(node_error::REWRITING_NOW),
+        Some(SaveKind::Save) => return Err(node_error::SAVING),
     }
     Ok(Outcome::Done)
 }
@@ -98,16 +98,16 @@ fn lastsave(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<
 
 fn bgrewriteaof(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
     let saves = &cx.gateway.shard.saves;
-    match saves.job().map(|job| job.purpose) {
+    match saves.job().map(|job| job.kind) {
         None => {
-            saves.begin(Purpose::Rewrite);
+            saves.begin(SaveKind::Rewrite);
             reply.simple("Background append only file rewriting started");
         }
-        Some(Purpose::Save) => {
-            saves.schedule(Purpose::Rewrite);
+        Some(SaveKind::Save) => {
+            saves.schedule(SaveKind::Rewrite);
             reply.simple("Background append only file rewriting scheduled");
         }
-        Some(Purpose::Rewrite) => return Err(replies::REWRITING),
+        Some(SaveKind::Rewrite) => return Err(node_error::REWRITING),
     }
     Ok(Outcome::Done)
 }

@@ -14,14 +14,14 @@ use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::gateway::Gateway;
 use crate::registry::{NodeCommand, NodeCx, Outcome};
-use crate::replies;
+use crate::node_error;
 use crate::session::Session;
-use crate::upstream::Link;
+use crate::upstream::MasterLink;
 
 pub(super) const COMMANDS: &[NodeCommand] = &[WAIT, WAITAOF, ROLE];
 
 /// How often `WAIT` checks the followers' progress.
-const LOOK: Duration = Duration::from_millis(2);
+const POLL_INTERVAL: Duration = Duration::from_millis(2);
 
 /// WAIT numreplicas timeout
 const WAIT: NodeCommand = NodeCommand::new(
@@ -60,14 +60,14 @@ const ROLE: NodeCommand = NodeCommand::new(
 fn wait(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
     let wanted = parse_i64(&args[1]).ok_or(error::NOT_INTEGER)?;
     let deadline = deadline_of(&args[2])?;
-    if cx.session.in_exec.get() || replicas_with(cx.gateway, cx.session) >= wanted {
-        reply.integer(replicas_with(cx.gateway, cx.session));
+    if cx.session.in_exec.get() || caught_up_followers(cx.gateway, cx.session) >= wanted {
+        reply.integer(caught_up_followers(cx.gateway, cx.session));
         return Ok(Outcome::Done);
     }
     let (gateway, session) = (Rc::clone(cx.gateway), Rc::clone(cx.session));
-    Ok(Outcome::Later(Box::pin(async move {
-        unless_unblocked(&session, replicas(&gateway, &session, wanted, deadline)).await?;
-        let reached = replicas_with(&gateway, &session);
+    Ok(Outcome::Async(Box::pin(async move {
+        unless_unblocked(&session, wait_for_followers(&gateway, &session, wanted, deadline)).await?;
+        let reached = caught_up_followers(&gateway, &session);
         gateway.reply(&session, |reply| reply.integer(reached));
         Ok(())
     })))
@@ -84,28 +84,28 @@ fn waitaof(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resul
         let is_synced = gateway.config.borrow().appendfsync() == AppendFsync::Always;
         reply.array(2);
         reply.integer(i64::from(is_synced));
-        reply.integer(if is_synced { replicas_with(&gateway, &session) } else { 0 });
+        reply.integer(if is_synced { caught_up_followers(&gateway, &session) } else { 0 });
         return Ok(Outcome::Done);
     }
-    Ok(Outcome::Later(Box::pin(async move {
+    Ok(Outcome::Async(Box::pin(async move {
         // Only with `always` does a replicated entry imply a synced one. Otherwise the followers'
         // sync progress is unknown.
         let always = gateway.config.borrow().appendfsync() == AppendFsync::Always;
         let is_synced = Cell::new(always);
         let wait = async {
             if always {
-                return replicas(&gateway, &session, wanted, deadline).await;
+                return wait_for_followers(&gateway, &session, wanted, deadline).await;
             }
             is_synced.set(local > 0 && sync_before(&gateway, deadline).await);
             if wanted > 0 || local > 0 && !is_synced.get() {
-                expire(deadline).await;
+                sleep_until_deadline(deadline).await;
             }
         };
         unless_unblocked(&session, wait).await?;
         gateway.reply(&session, |reply| {
             reply.array(2);
             reply.integer(i64::from(is_synced.get()));
-            reply.integer(if always { replicas_with(&gateway, &session) } else { 0 });
+            reply.integer(if always { caught_up_followers(&gateway, &session) } else { 0 });
         });
         Ok(())
     })))
@@ -113,8 +113,8 @@ fn waitaof(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resul
 
 /// Parses a timeout in milliseconds into a deadline. Zero means none.
 fn deadline_of(word: &[u8]) -> Result<Option<Instant>> {
-    let millis = parse_i64(word).ok_or(replies::BAD_TIMEOUT)?;
-    let millis = u64::try_from(millis).map_err(|_| replies::NEGATIVE_TIMEOUT)?;
+    let millis = parse_i64(word).ok_or(node_error::BAD_TIMEOUT)?;
+    let millis = u64::try_from(millis).map_err(|_| node_error::NEGATIVE_TIMEOUT)?;
     Ok((millis > 0).then(|| Instant::now() + Duration::from_millis(millis.min(u64::MAX >> 12))))
 }
 
@@ -128,7 +128,7 @@ async fn sync_before(gateway: &Gateway, deadline: Option<Instant>) -> bool {
     }
 }
 
-async fn expire(deadline: Option<Instant>) {
+async fn sleep_until_deadline(deadline: Option<Instant>) {
     match deadline {
         Some(deadline) => tokio::time::sleep_until(deadline).await,
         None => std::future::pending().await,
@@ -136,11 +136,11 @@ async fn expire(deadline: Option<Instant>) {
 }
 
 /// Waits until `wanted` followers have the client's last write, or the deadline.
-async fn replicas(gateway: &Gateway, session: &Session, wanted: i64, deadline: Option<Instant>) {
-    while replicas_with(gateway, session) < wanted
+async fn wait_for_followers(gateway: &Gateway, session: &Session, wanted: i64, deadline: Option<Instant>) {
+    while caught_up_followers(gateway, session) < wanted
         && deadline.is_none_or(|deadline| Instant::now() < deadline)
     {
-        sleep(LOOK).await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -157,7 +157,7 @@ async fn unless_unblocked(session: &Session, wait: impl Future<Output = ()>) -> 
 }
 
 /// How many followers have the client's last write.
-fn replicas_with(gateway: &Gateway, session: &Session) -> i64 {
+fn caught_up_followers(gateway: &Gateway, session: &Session) -> i64 {
     let replicated = gateway.shard.group().status().replicated;
     let index = session.last_write.get().unwrap_or(0);
     let reached = |position: &LogPosition| position.index >= index;
@@ -169,7 +169,7 @@ fn role(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outc
     let (routes, tls) = (cx.gateway.routes(), cx.session.is_encrypted.get());
     let applied = status.applied.map_or(0, |position| position.index as i64);
     let upstream = &cx.gateway.upstream;
-    if cx.gateway.shard.leads() && !upstream.is_on() {
+    if cx.gateway.shard.is_leader() && !upstream.is_on() {
         let followers: Vec<_> = status
             .replicated
             .iter()
@@ -187,11 +187,11 @@ fn role(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outc
         }
         return Ok(Outcome::Done);
     }
-    let leader = status.standing.leader.and_then(|leader| routes.client_address(leader, tls));
+    let leader = status.raft_state.leader.and_then(|leader| routes.client_address(leader, tls));
     let state: &[u8] = match (upstream.link.get(), &leader) {
-        (Some(Link::Syncing), _) => b"sync",
-        (Some(Link::Up), _) | (None, Some(_)) => b"connected",
-        (Some(Link::Down), _) | (None, None) => b"connect",
+        (Some(MasterLink::Syncing), _) => b"sync",
+        (Some(MasterLink::Up), _) | (None, Some(_)) => b"connected",
+        (Some(MasterLink::Down), _) | (None, None) => b"connect",
     };
     let (host, port) = upstream.master().or(leader).unwrap_or_default();
     reply.array(5);

@@ -7,7 +7,7 @@ use quoris_world::Exit;
 use tokio::time::Instant;
 
 use crate::registry::{NodeCommand, NodeCx, Outcome};
-use crate::replies;
+use crate::node_error;
 
 pub(super) const COMMANDS: &[NodeCommand] = &[TIME, SHUTDOWN];
 
@@ -66,7 +66,7 @@ fn shutdown(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result<O
         return Err(error::SYNTAX);
     }
     if abort > 0 {
-        return Err(replies::NO_SHUTDOWN);
+        return Err(node_error::NO_SHUTDOWN);
     }
     let saves = !args.from(1).any(|word| word.eq_ignore_ascii_case(b"nosave"));
     if let Some(error) = cx.gateway.busy(Instant::now()).filter(|_| saves) {
@@ -74,5 +74,5 @@ fn shutdown(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result<O
     }
     cx.gateway.stop(Exit::Shutdown);
     // On success there is no reply; the connection just closes.
-    Ok(Outcome::Later(Box::pin(std::future::pending())))
+    Ok(Outcome::Async(Box::pin(std::future::pending())))
 }

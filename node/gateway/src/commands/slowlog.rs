@@ -13,7 +13,7 @@ pub(super) const COMMANDS: &[NodeCommand] = &[SLOWLOG];
 
 const FLAGS: Flags = Flags::ADMIN.or(Flags::LOADING).or(Flags::STALE);
 const ALL_NODES: &str = "request_policy:all_nodes";
-const UNSTEADY: &str = "nondeterministic_output";
+const NONDETERMINISTIC: &str = "nondeterministic_output";
 
 /// SLOWLOG subcommand
 const SLOWLOG: NodeCommand = NodeCommand::container(
@@ -31,7 +31,7 @@ const GET: NodeCommand = NodeCommand::new(
         .sub_args(&[integer("count").optional()])
         .flags(FLAGS)
         .complexity("O(N) where N is the number of entries returned")
-        .tips(&[ALL_NODES, UNSTEADY]),
+        .tips(&[ALL_NODES, NONDETERMINISTIC]),
     get,
 );
 
@@ -48,7 +48,7 @@ const LEN: NodeCommand = NodeCommand::new(
     Spec::new("len", Group::Server, "2.2.12", "Returns the number of entries in the slow log.")
         .sub_args(&[])
         .flags(FLAGS)
-        .tips(&[ALL_NODES, "response_policy:agg_sum", UNSTEADY]),
+        .tips(&[ALL_NODES, "response_policy:agg_sum", NONDETERMINISTIC]),
     len,
 );
 
@@ -62,7 +62,7 @@ const RESET: NodeCommand = NodeCommand::new(
     reset,
 );
 
-const LINES: &[&str] = &[
+const HELP_LINES: &[&str] = &[
     "GET [<count>]",
     "    Return top <count> entries from the slowlog (default: 10, -1 mean all).",
     "    Entries are made of:",
@@ -83,12 +83,12 @@ fn get(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Ou
         (Some(word), 3) => parse_i64(word).filter(|count| *count >= -1).ok_or(COUNT_TOO_LOW)?,
         _ => return Err(CommandError::bad_subcommand("SLOWLOG", &args[1])),
     };
-    show(&cx.gateway.observe.slowlog.borrow(), count, reply);
+    write_entries(&cx.gateway.instruments.slowlog.borrow(), count, reply);
     Ok(Outcome::Done)
 }
 
 /// Writes the newest `count` entries of a log, or all of them if `count` is negative.
-pub(super) fn show(log: &CommandLog, count: i64, reply: &mut Writer<'_>) {
+pub(super) fn write_entries(log: &CommandLog, count: i64, reply: &mut Writer<'_>) {
     let count = usize::try_from(count).map_or(log.len(), |count| count.min(log.len()));
     reply.array(count);
     for entry in log.iter().take(count) {
@@ -96,25 +96,25 @@ pub(super) fn show(log: &CommandLog, count: i64, reply: &mut Writer<'_>) {
         reply.integer(entry.id as i64);
         reply.integer(entry.at_s as i64);
         reply.integer(entry.amount as i64);
-        reply.array(entry.words.len());
-        entry.words.iter().for_each(|word| reply.bulk(word));
+        reply.array(entry.args.len());
+        entry.args.iter().for_each(|word| reply.bulk(word));
         reply.bulk(entry.peer.as_bytes());
         reply.bulk(&entry.name);
     }
 }
 
 fn show_help(_: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
-    help::write(reply, "SLOWLOG", LINES);
+    help::write(reply, "SLOWLOG", HELP_LINES);
     Ok(Outcome::Done)
 }
 
 fn len(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
-    reply.count(cx.gateway.observe.slowlog.borrow().len());
+    reply.count(cx.gateway.instruments.slowlog.borrow().len());
     Ok(Outcome::Done)
 }
 
 fn reset(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
-    cx.gateway.observe.slowlog.borrow_mut().clear();
+    cx.gateway.instruments.slowlog.borrow_mut().clear();
     reply.ok();
     Ok(Outcome::Done)
 }

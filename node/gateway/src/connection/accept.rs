@@ -16,14 +16,14 @@ use super::serve;
 use super::socket::{Socket, descriptor, keep_alive, local_address, port_of};
 use super::unauthenticated::{Owner, Ticket};
 use crate::gateway::Gateway;
-use crate::replies;
+use crate::node_error;
 use crate::session::Session;
 
 /// Delay after a failed `accept`, for example when file descriptors are exhausted.
-const PAUSE: Duration = Duration::from_millis(20);
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(20);
 
 /// The accept loop of one bound address.
-pub(crate) struct Listener<T: Transport> {
+pub(crate) struct Acceptor<T: Transport> {
     inner: T::Listener,
     /// The address with the port that was actually bound.
     pub(crate) address: SocketAddr,
@@ -31,7 +31,7 @@ pub(crate) struct Listener<T: Transport> {
 }
 
 /// Properties of a connection that are known before its first command.
-struct Arrival {
+struct ConnectionInfo {
     peer: SocketAddr,
     local: SocketAddr,
     descriptor: i32,
@@ -48,22 +48,22 @@ pub(crate) async fn listen<T: Transport>(
     address: IpAddr,
     port: u16,
     is_encrypted: bool,
-) -> io::Result<Listener<T>> {
+) -> io::Result<Acceptor<T>> {
     let inner = transport.bind(SocketAddr::new(address, port)).await?;
     let port = port_of(&inner).unwrap_or(port);
-    Ok(Listener { inner, address: SocketAddr::new(address, port), is_encrypted })
+    Ok(Acceptor { inner, address: SocketAddr::new(address, port), is_encrypted })
 }
 
-impl<T: Transport> Listener<T> {
+impl<T: Transport> Acceptor<T> {
     /// Accepts connections until dropped, which also aborts TLS handshakes in progress.
     pub(crate) async fn run(mut self, gateway: Rc<Gateway>) {
-        let mut arriving = JoinSet::new();
+        let mut handshakes = JoinSet::new();
         loop {
             tokio::select! {
                 accepted = T::accept(&mut self.inner) => match accepted {
                     Ok((stream, peer)) => {
-                        let is_full = count(&gateway);
-                        self.admit(&gateway, (stream, peer), is_full, &mut arriving);
+                        let is_full = count_connection(&gateway);
+                        self.admit(&gateway, (stream, peer), is_full, &mut handshakes);
                         if gateway.evict_unauthenticated() || is_full {
                             // Let the closed connection release its descriptor, and let earlier
                             // ones authenticate before they become the oldest.
@@ -72,10 +72,10 @@ impl<T: Transport> Listener<T> {
                     }
                     Err(error) => {
                         tracing::warn!(address = %self.address, %error, "failed to accept a client connection");
-                        tokio::time::sleep(PAUSE).await;
+                        tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
                     }
                 },
-                Some(_) = arriving.join_next() => {}
+                Some(_) = handshakes.join_next() => {}
             }
         }
     }
@@ -85,7 +85,7 @@ impl<T: Transport> Listener<T> {
         gateway: &Rc<Gateway>,
         (stream, peer): (T::Stream, SocketAddr),
         is_full: bool,
-        arriving: &mut JoinSet<()>,
+        handshakes: &mut JoinSet<()>,
     ) {
         if is_full && self.is_encrypted {
             // An error reply would need a TLS handshake first, which is too expensive at the limit.
@@ -94,10 +94,10 @@ impl<T: Transport> Listener<T> {
             return;
         }
         if is_full {
-            return turn_away(gateway, stream, replies::MAX_CLIENTS);
+            return reject(gateway, stream, node_error::MAX_CLIENTS);
         }
         keep_alive(&stream, gateway.config.borrow().tcp_keepalive());
-        let arrival = Arrival {
+        let info = ConnectionInfo {
             peer,
             local: local_address(&stream).unwrap_or(self.address),
             descriptor: descriptor(&stream),
@@ -106,21 +106,21 @@ impl<T: Transport> Listener<T> {
             ticket: None,
         };
         if !self.is_encrypted {
-            return enter(gateway, stream, arrival);
+            return start_session(gateway, stream, info);
         }
         let gateway = Rc::clone(gateway);
         let (abort, registration) = AbortHandle::new_pair();
         let mut ticket = gateway.unauthenticated.register(peer.ip(), Owner::Handshake(abort));
-        arriving.spawn_local(async move {
+        handshakes.spawn_local(async move {
             let charge = |bytes| gateway.charge_unauthenticated(&ticket, bytes);
             let handshake = Abortable::new(gateway.tls.admit(stream, peer, charge), registration);
             let Ok(Some((name, stream))) = handshake.await else { return };
             // Other clients may have taken the last slots during the handshake.
             if gateway.free_client_slots() == 0 {
-                turn_away(&gateway, stream, replies::MAX_CLIENTS);
+                reject(&gateway, stream, node_error::MAX_CLIENTS);
             } else {
                 ticket.tls_received = Some(stream.received());
-                enter(&gateway, stream, Arrival { name, ticket: Some(ticket), ..arrival });
+                start_session(&gateway, stream, ConnectionInfo { name, ticket: Some(ticket), ..info });
             }
         });
     }
@@ -130,54 +130,54 @@ impl Gateway {
     /// Serves an in-memory connection that another part of the process relays for a client at
     /// `peer`.
     pub fn admit(self: &Rc<Self>, stream: DuplexStream, peer: SocketAddr) {
-        if count(self) {
-            return turn_away(self, stream, replies::MAX_CLIENTS);
+        if count_connection(self) {
+            return reject(self, stream, node_error::MAX_CLIENTS);
         }
         let local = SocketAddr::new(peer.ip(), self.ports.get().main());
-        enter(
+        start_session(
             self,
             stream,
-            Arrival { peer, local, descriptor: -1, is_encrypted: false, name: None, ticket: None },
+            ConnectionInfo { peer, local, descriptor: -1, is_encrypted: false, name: None, ticket: None },
         );
         self.evict_unauthenticated();
     }
 }
 
 /// Counts a new connection. Returns `true` if `maxclients` has been reached.
-fn count(gateway: &Gateway) -> bool {
+fn count_connection(gateway: &Gateway) -> bool {
     let received = &gateway.stats.connections_received;
     received.set(received.get() + 1);
     gateway.free_client_slots() == 0
 }
 
 /// Creates the session and task for a connection, after its TLS handshake if it has one.
-fn enter(gateway: &Rc<Gateway>, stream: impl Socket + 'static, arrival: Arrival) {
+fn start_session(gateway: &Rc<Gateway>, stream: impl Socket + 'static, info: ConnectionInfo) {
     let config = gateway.config.borrow();
-    if gateway.protected_mode_denies(arrival.peer.ip()) {
-        return turn_away(gateway, stream, replies::PROTECTED);
+    if gateway.protected_mode_denies(info.peer.ip()) {
+        return reject(gateway, stream, node_error::PROTECTED);
     }
     let now_ms = gateway.shard.unix_ms(Instant::now());
     let id = gateway.sessions.next_id();
-    let session = Session::new(id, Box::new(stream), arrival.peer, arrival.local, now_ms);
-    session.descriptor.set(arrival.descriptor);
-    session.is_encrypted.set(arrival.is_encrypted);
+    let session = Session::new(id, Box::new(stream), info.peer, info.local, now_ms);
+    session.descriptor.set(info.descriptor);
+    session.is_encrypted.set(info.is_encrypted);
     let session = Rc::new(session);
-    gateway.greet(&session);
-    if let Some(name) = arrival.name.filter(|_| config.tls_auth_clients_user()) {
-        gateway.greet_by_name(&session, name);
+    gateway.assign_default_user(&session);
+    if let Some(name) = info.name.filter(|_| config.tls_auth_clients_user()) {
+        gateway.authenticate_by_certificate(&session, name);
     }
     gateway.sessions.insert(&session);
     if !session.authenticated.get() {
         let owner = Owner::Session(Rc::downgrade(&session));
-        session.ticket.replace(Some(match arrival.ticket {
+        session.ticket.replace(Some(match info.ticket {
             Some(ticket) => ticket.transfer(&session),
-            None => gateway.unauthenticated.register(arrival.peer.ip(), owner),
+            None => gateway.unauthenticated.register(info.peer.ip(), owner),
         }));
     }
     tokio::task::spawn_local(serve(Rc::clone(gateway), session));
 }
 
-fn turn_away(gateway: &Gateway, mut stream: impl Socket + 'static, reason: CommandError) {
+fn reject(gateway: &Gateway, mut stream: impl Socket + 'static, reason: CommandError) {
     let rejected = &gateway.stats.connections_rejected;
     rejected.set(rejected.get() + 1);
     tokio::task::spawn_local(async move {

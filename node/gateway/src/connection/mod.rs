@@ -6,7 +6,7 @@
 //! only while a command is incomplete or waiting.
 
 mod accept;
-mod doors;
+mod listeners;
 mod eviction_queue;
 mod socket;
 mod tls;
@@ -20,25 +20,25 @@ use std::task::{Context, Poll, ready};
 use tokio::io::ReadBuf;
 use tokio::time::Instant;
 
-pub(crate) use self::doors::keep_open;
-pub use self::doors::{CannotListen, Door, Doors, Ports};
+pub(crate) use self::listeners::close_listeners_on_drop;
+pub use self::listeners::{ListenError, Listener, Listeners, Ports};
 pub use self::eviction_queue::EvictionQueue;
 pub(crate) use self::socket::Socket;
 pub use self::tls::{Tls, TlsError};
 pub(crate) use self::unauthenticated::{Ticket, Unauthenticated, enforce_authentication_timeout};
 use crate::dispatch::process;
 use crate::gateway::{Gateway, READ_BYTES};
-use crate::session::{Ending, Hold, Session};
+use crate::session::{CloseState, ParkReason, Session};
 
 /// Limit on input buffered while a command is blocked or running asynchronously.
-const AHEAD_BYTES: usize = 1 << 20;
+const READ_AHEAD_BYTES: usize = 1 << 20;
 
 /// Serves a connection until it ends.
 pub(crate) async fn serve(gateway: Rc<Gateway>, session: Rc<Session>) {
     let connection = Connection { gateway: &gateway, session: &session };
     let polls = poll_fn(|cx| {
         let polled = connection.poll(cx);
-        gateway.weigh(&session);
+        gateway.update_client_memory(&session);
         polled
     });
     let end = polls.await;
@@ -46,13 +46,13 @@ pub(crate) async fn serve(gateway: Rc<Gateway>, session: Rc<Session>) {
         tracing::debug!(client = session.id, %error, "closing the connection after an I/O error");
     }
     session.kill();
-    session.hang_up();
-    session.later.take();
-    gateway.pubsub.forget(&session);
+    session.send_close_notify();
+    session.async_command.take();
+    gateway.pubsub.unsubscribe_all(&session);
     gateway.stop_tracking(&session);
-    gateway.leave_transaction(&session);
+    gateway.discard_transaction(&session);
     gateway.leave_queues(&session);
-    gateway.leave_replicas(&session);
+    gateway.remove_replica(&session);
     session.ticket.take();
     gateway.sessions.remove(session.id);
 }
@@ -65,37 +65,37 @@ struct Connection<'a> {
 /// The result of one socket read.
 enum Received {
     /// The peer closed the connection.
-    End,
-    Some(usize),
+    Eof,
+    Bytes(usize),
 }
 
 impl Connection<'_> {
     fn poll(&self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let session = self.session;
-        session.remember(cx);
+        session.register_waker(cx);
         loop {
-            if session.ending() == Ending::Now {
+            if session.close_state() == CloseState::Now {
                 return Poll::Ready(Ok(()));
             }
-            if session.is_blocked() {
+            if session.is_write_blocked() {
                 let buffer = ready!(session.poll_send(cx, &self.gateway.stats.bytes_out))?;
-                self.gateway.give_buffer(buffer);
+                self.gateway.recycle_buffer(buffer);
                 session.soft_limit_since.set(None);
             }
-            if session.ending() == Ending::AfterReply {
+            if session.close_state() == CloseState::AfterReply {
                 if session.output_bytes() == 0 {
                     return Poll::Ready(Ok(()));
                 }
                 session.stall();
                 return Poll::Pending;
             }
-            match session.hold() {
-                Hold::Free => {}
-                Hold::Later => {
-                    ready!(self.poll_later(cx))?;
+            match session.park_reason() {
+                ParkReason::NotParked => {}
+                ParkReason::AsyncCommand => {
+                    ready!(self.poll_async_command(cx))?;
                     continue;
                 }
-                Hold::Blocked => {
+                ParkReason::Blocked => {
                     ready!(self.poll_blocked(cx))?;
                     continue;
                 }
@@ -108,24 +108,24 @@ impl Connection<'_> {
                 session.stall();
                 return Poll::Pending;
             }
-            if session.has_unrun.get() {
+            if session.has_pending_commands.get() {
                 self.run_input();
-                if session.hold() == Hold::Free && !session.dirty.get() {
+                if session.park_reason() == ParkReason::NotParked && !session.dirty.get() {
                     continue;
                 }
                 session.stall();
-                if !matches!(session.hold(), Hold::Later | Hold::Blocked) {
+                if !matches!(session.park_reason(), ParkReason::AsyncCommand | ParkReason::Blocked) {
                     return Poll::Pending;
                 }
                 continue;
             }
             let is_full = ready!(self.poll_receive(cx))?;
-            let listens = matches!(session.hold(), Hold::Later | Hold::Blocked);
-            if session.ending() != Ending::Open || listens {
+            let keeps_reading = matches!(session.park_reason(), ParkReason::AsyncCommand | ParkReason::Blocked);
+            if session.close_state() != CloseState::Open || keeps_reading {
                 continue;
             }
-            let busy = session.hold() != Hold::Free || session.dirty.get();
-            if is_full || session.has_unrun.get() {
+            let busy = session.park_reason() != ParkReason::NotParked || session.dirty.get();
+            if is_full || session.has_pending_commands.get() {
                 if busy {
                     session.stall();
                 } else {
@@ -153,14 +153,14 @@ impl Connection<'_> {
             self.session.kill();
             return Poll::Ready(Ok(false));
         }
-        let now = self.count(received.len());
+        let now = self.record_input(received.len());
         let progress = process(self.gateway, self.session, received, now);
         let rest = &received[progress.consumed..];
         if !rest.is_empty() {
             let mut kept = self.gateway.take_buffer();
             kept.extend_from_slice(rest);
             self.session.input.borrow_mut().bytes = kept;
-            self.session.has_unrun.set(!progress.wants_more);
+            self.session.has_pending_commands.set(!progress.wants_more);
         }
         Poll::Ready(Ok(received.len() == READ_BYTES))
     }
@@ -168,15 +168,15 @@ impl Connection<'_> {
     /// Like `poll_receive`, when the session already holds part of a command.
     fn poll_receive_more(&self, cx: &mut Context<'_>) -> Poll<io::Result<bool>> {
         let received = ready!(self.poll_append(cx))?;
-        let Received::Some(count) = received else {
+        let Received::Bytes(count) = received else {
             self.session.kill();
             return Poll::Ready(Ok(false));
         };
-        self.count(count);
+        self.record_input(count);
         self.gateway.shard.note_allocation(count);
         let limit = self.gateway.query_bytes_max();
         if self.session.input_bytes() > limit {
-            self.gateway.close_greedy(self.session);
+            self.gateway.close_on_query_buffer_limit(self.session);
             return Poll::Ready(Ok(false));
         }
         self.run_input();
@@ -186,16 +186,16 @@ impl Connection<'_> {
     /// Executes the commands in the session's own input buffer.
     fn run_input(&self) {
         let session = self.session;
-        session.has_unrun.set(false);
+        session.has_pending_commands.set(false);
         let mut bytes = std::mem::take(&mut session.input.borrow_mut().bytes);
         let progress = process(self.gateway, session, &bytes, Instant::now());
         if progress.consumed == bytes.len() {
-            self.gateway.give_buffer(bytes);
+            self.gateway.recycle_buffer(bytes);
             return;
         }
         bytes.drain(..progress.consumed);
         session.input.borrow_mut().bytes = bytes;
-        session.has_unrun.set(!progress.wants_more);
+        session.has_pending_commands.set(!progress.wants_more);
     }
 
     /// Registers for read readiness while output or a batch is pending. Input that is already
@@ -203,9 +203,9 @@ impl Connection<'_> {
     fn poll_park(&self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         // A client that half-closed its socket still gets its replies. The EOF is seen again after
         // they are sent.
-        if let Received::Some(count) = ready!(self.poll_append(cx))? {
-            self.count(count);
-            self.session.has_unrun.set(true);
+        if let Received::Bytes(count) = ready!(self.poll_append(cx))? {
+            self.record_input(count);
+            self.session.has_pending_commands.set(true);
         }
         self.session.stall();
         Poll::Pending
@@ -218,38 +218,38 @@ impl Connection<'_> {
         ready!(self.session.poll_read(cx, &mut buffer))?;
         let received = buffer.filled();
         if received.is_empty() {
-            return Poll::Ready(Ok(Received::End));
+            return Poll::Ready(Ok(Received::Eof));
         }
         self.session.input.borrow_mut().bytes.extend_from_slice(received);
-        Poll::Ready(Ok(Received::Some(received.len())))
+        Poll::Ready(Ok(Received::Bytes(received.len())))
     }
 
     /// Polls the asynchronous command, and detects a disconnect in the meantime.
-    fn poll_later(&self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+    fn poll_async_command(&self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let session = self.session;
-        let mut later = session.later.borrow_mut();
-        let future = later.as_mut().expect("a connection parked for an asynchronous command has its future");
+        let mut async_command = session.async_command.borrow_mut();
+        let future = async_command.as_mut().expect("a connection parked for an asynchronous command has its future");
         if let Poll::Ready(result) = future.as_mut().poll(cx) {
-            *later = None;
-            drop(later);
-            session.hold.set(Hold::Free);
-            session.has_unrun.set(session.input_bytes() > 0);
+            *async_command = None;
+            drop(async_command);
+            session.park_reason.set(ParkReason::NotParked);
+            session.has_pending_commands.set(session.input_bytes() > 0);
             if let Err(error) = result {
                 self.gateway.count_error(&error);
                 self.gateway.reply(session, |reply| reply.error(error.as_str()));
             }
-            if session.is_dismissed.get() {
+            if session.user_deleted.get() {
                 session.close_after_reply();
             }
             return Poll::Ready(Ok(()));
         }
-        while session.input_bytes() < AHEAD_BYTES {
+        while session.input_bytes() < READ_AHEAD_BYTES {
             match ready!(self.poll_append(cx))? {
-                Received::End => {
+                Received::Eof => {
                     session.kill();
                     return Poll::Ready(Ok(()));
                 }
-                Received::Some(count) => self.count(count),
+                Received::Bytes(count) => self.record_input(count),
             };
         }
         Poll::Pending
@@ -259,26 +259,26 @@ impl Connection<'_> {
     fn poll_blocked(&self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let session = self.session;
         session.stall();
-        while session.input_bytes() < AHEAD_BYTES {
+        while session.input_bytes() < READ_AHEAD_BYTES {
             match ready!(self.poll_append(cx))? {
-                Received::End => {
+                Received::Eof => {
                     session.kill();
                     return Poll::Ready(Ok(()));
                 }
-                Received::Some(count) => self.count(count),
+                Received::Bytes(count) => self.record_input(count),
             };
         }
         Poll::Pending
     }
 
     /// Accounts for received bytes and returns the time just after their arrival.
-    fn count(&self, bytes: usize) -> Instant {
+    fn record_input(&self, bytes: usize) -> Instant {
         let (session, stats) = (self.session, &self.gateway.stats);
         session.bytes_in.set(session.bytes_in.get() + bytes as u64);
         stats.bytes_in.set(stats.bytes_in.get() + bytes as u64);
         stats.receives.set(stats.receives.get() + 1);
         // Leadership was confirmed only for the input that had arrived before.
-        session.permit.set(false);
+        session.read_index_confirmed.set(false);
         let now = Instant::now();
         session.active_ms.set(self.gateway.shard.unix_ms(now));
         now

@@ -133,7 +133,7 @@ impl Gateway {
 
     /// Evicts unauthenticated connections that exceed the free slots. Returns whether there were any.
     pub(super) fn evict_unauthenticated(&self) -> bool {
-        let limit = self.free_client_slots() + self.observe.process().unauthenticated_reserve();
+        let limit = self.free_client_slots() + self.instruments.process().unauthenticated_reserve();
         self.close_unauthenticated("too many connections", |table| table.queue.victim(limit))
     }
 
@@ -150,7 +150,7 @@ impl Gateway {
     #[cold]
     pub(crate) fn limit_unauthenticated(&self, session: &Session) {
         let Some(ticket) = &*session.ticket.borrow() else { return };
-        if session.is_blocked() {
+        if session.is_write_blocked() {
             let is_open = |table: &mut Table| table.queue.get_mut(ticket.id).map(|_| ticket.id);
             self.close_unauthenticated("replies are not read", is_open);
         } else {

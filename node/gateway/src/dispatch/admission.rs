@@ -9,12 +9,12 @@ use quoris_engine::{Args, error, version};
 use quoris_resp::encode_command;
 use quoris_shard::Admission;
 
-use super::run::{Runner, Verdict};
+use super::run::{Runner, RouteDecision};
 use crate::gateway::Gateway;
-use crate::registry::Entry;
-use crate::session::Hold;
+use crate::registry::CommandEntry;
+use crate::session::ParkReason;
 use crate::transactions::Transaction;
-use crate::turn::Kind;
+use crate::batch::ItemKind;
 
 /// A request or transaction of more bytes than this is admitted by its size.
 pub(super) const LARGE_REQUEST: usize = 1 << 20;
@@ -28,10 +28,10 @@ impl Runner<'_> {
     #[inline(never)]
     pub(super) fn admit_command(
         &self,
-        entry: &Entry,
+        entry: &CommandEntry,
         args: &Args<'_>,
         request_bytes: usize,
-    ) -> Verdict {
+    ) -> RouteDecision {
         let engine = self.gateway.shard.engine.borrow();
         let mut estimate = engine.estimate(self.session.db.get(), entry.command, args);
         drop(engine);
@@ -42,12 +42,12 @@ impl Runner<'_> {
     }
 
     /// Decides about the session's transaction, which is admitted or rejected as a whole.
-    pub(super) fn admit_transaction(&self) -> Verdict {
+    pub(super) fn admit_transaction(&self) -> RouteDecision {
         match &*self.session.transaction.borrow() {
-            Some(it) if it.needs_budget || it.needs_room && it.bytes() > LARGE_REQUEST => {
+            Some(it) if it.needs_budget || it.is_denyoom && it.bytes() > LARGE_REQUEST => {
                 self.admit(self.estimate(it), it.needs_budget)
             }
-            _ => Verdict::Here,
+            _ => RouteDecision::Execute,
         }
     }
 
@@ -56,7 +56,7 @@ impl Runner<'_> {
         // Each estimate is relative to the applied state, so those for one key overlap.
         let mut by_key = BTreeMap::<_, u64>::new();
         let mut total = Estimate::default();
-        for (_, request) in transaction.requests().filter(|(kind, _)| *kind == Kind::Write) {
+        for (_, request) in transaction.requests().filter(|(kind, _)| *kind == ItemKind::Write) {
             let (command, args) =
                 (self.gateway.registry.entry(request.number).command, request.args);
             let Estimate { min, max } = engine.estimate(request.db, command, &args);
@@ -69,28 +69,28 @@ impl Runner<'_> {
             }
         }
         total.min = by_key.values().sum();
-        if transaction.needs_room {
+        if transaction.is_denyoom {
             include_request(&mut total, transaction.bytes());
         }
         total
     }
 
-    fn admit(&self, estimate: Estimate, needs_budget: bool) -> Verdict {
+    fn admit(&self, estimate: Estimate, needs_budget: bool) -> RouteDecision {
         let gateway = self.gateway;
         let proposed: u64 = gateway.pending.borrow().batches().map(|batch| batch.reserved).sum();
-        let reserved = proposed + gateway.turn.borrow().reserved;
+        let reserved = proposed + gateway.open_batch.borrow().reserved;
         match gateway.shard.admit(estimate, reserved) {
-            Admission::Reject => return Verdict::Refuse(error::OUT_OF_MEMORY),
-            Admission::Wait if self.has_batch => return Verdict::Wait(Hold::Batch),
-            Admission::Wait if !self.has_waited_too_long() => return Verdict::Wait(Hold::InFlight),
+            Admission::Reject => return RouteDecision::Reject(error::OUT_OF_MEMORY),
+            Admission::Wait if self.has_batch => return RouteDecision::Wait(ParkReason::Batch),
+            Admission::Wait if !self.has_waited_too_long() => return RouteDecision::Wait(ParkReason::InFlight),
             // Other clients keep the memory reserved. The budget still bounds this write.
             Admission::Wait | Admission::Admit => {}
         }
         if needs_budget {
             gateway.add_budget();
         }
-        gateway.turn.borrow_mut().reserved += estimate.max.min(gateway.shard.room());
-        Verdict::Here
+        gateway.open_batch.borrow_mut().reserved += estimate.max.min(gateway.shard.room());
+        RouteDecision::Execute
     }
 }
 
@@ -110,14 +110,14 @@ impl Gateway {
         }
         let charged = self.shard.engine.borrow().charged_bytes();
         let total = charged.saturating_add(self.shard.room()).min(i64::MAX as u64);
-        let mut turn = self.turn.borrow_mut();
-        if turn.budget.is_some_and(|budget| total <= budget + BUDGET_STEP) {
+        let mut open_batch = self.open_batch.borrow_mut();
+        if open_batch.budget.is_some_and(|budget| total <= budget + BUDGET_STEP) {
             return;
         }
-        turn.budget = Some(total);
+        open_batch.budget = Some(total);
         let (number, total) = (self.registry.number_of(BUDGET), total.to_string());
         let limit = self.shard.script_memory_limit().to_string();
-        turn.add_internal(number.expect("the engine declares this command"), |payload| {
+        open_batch.add_internal(number.expect("the engine declares this command"), |payload| {
             encode_command(payload, [BUDGET, total.as_bytes(), limit.as_bytes()].into_iter());
         });
     }

@@ -11,37 +11,37 @@ use quoris_engine::commands::reads_by_pattern;
 use quoris_engine::spec::Group;
 use quoris_engine::{Args, Engine};
 
-use super::run::{Runner, Verdict};
-use crate::registry::{Entry, Keys};
-use crate::session::Hold;
+use super::run::{Runner, RouteDecision};
+use crate::registry::{CommandEntry, Keys};
+use crate::session::ParkReason;
 use crate::transactions::Transaction;
 
 impl Runner<'_> {
     /// Decides whether a read that may otherwise run here must wait for an expiry.
     #[inline]
-    pub(super) fn verdict_on_expiry(&mut self, entry: &Entry, args: &Args<'_>) -> Verdict {
-        let needs_check = self.standing().has_pending_expiry || entry.as_read.is_some();
+    pub(super) fn check_expiry(&mut self, entry: &CommandEntry, args: &Args<'_>) -> RouteDecision {
+        let needs_check = self.leader_state().has_pending_expiry || entry.as_read.is_some();
         if needs_check && self.sees_pending_expiry(entry, args, self.session.db.get()) {
-            return self.wait(Hold::Expiry);
+            return self.wait(ParkReason::Expiry);
         }
-        Verdict::Here
+        RouteDecision::Execute
     }
 
     /// Decides whether a transaction without writes must wait for an expiry.
-    pub(super) fn verdict_on_expiry_in(&mut self, transaction: &Transaction) -> Verdict {
+    pub(super) fn check_transaction_expiry(&mut self, transaction: &Transaction) -> RouteDecision {
         let sees_one = transaction.requests().any(|(_, request)| {
             let entry = self.gateway.registry.entry(request.number);
             entry.handler.is_none() && self.sees_pending_expiry(entry, &request.args, request.db)
         });
-        if sees_one { self.wait(Hold::Expiry) } else { Verdict::Here }
+        if sees_one { self.wait(ParkReason::Expiry) } else { RouteDecision::Execute }
     }
 
     /// Whether this node decides when keys expire.
     pub(super) fn decides_expiry(&mut self) -> bool {
-        self.standing().leads && !self.gateway.expires_by_local_clock()
+        self.leader_state().is_leader && !self.gateway.expires_by_local_clock()
     }
 
-    fn sees_pending_expiry(&mut self, entry: &Entry, args: &Args<'_>, db: u16) -> bool {
+    fn sees_pending_expiry(&mut self, entry: &CommandEntry, args: &Args<'_>, db: u16) -> bool {
         // A read pipelined after a write runs at the timestamp of that write's entry.
         !self.has_batch
             && !self.session.time_committed.get()
@@ -51,7 +51,7 @@ impl Runner<'_> {
 }
 
 /// Whether the command's reply might change if an entry stamped `now_ms` were applied first.
-fn may_observe(engine: &Engine, entry: &Entry, args: &Args<'_>, db: u16, now_ms: u64) -> bool {
+fn may_observe(engine: &Engine, entry: &CommandEntry, args: &Args<'_>, db: u16, now_ms: u64) -> bool {
     let is_pending = |word: usize| engine.key_has_pending_expiry(db, args.get(word), now_ms);
     match entry.keys {
         // A script can read undeclared keys of any database.

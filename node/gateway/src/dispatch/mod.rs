@@ -17,7 +17,7 @@
 mod admission;
 mod chunk;
 mod expiry;
-mod rights;
+mod acl;
 mod route;
 mod run;
 mod script;
@@ -25,21 +25,21 @@ mod transaction;
 
 use std::rc::Rc;
 
-use quoris_engine::AHEAD;
+use quoris_engine::PREFETCH_BATCH;
 use quoris_resp::{RequestParser, Writer};
 use tokio::time::Instant;
 
 pub(crate) use self::chunk::Chunk;
-use self::chunk::{Found, Tail};
+use self::chunk::{ParsedCommand, Tail};
 pub(crate) use self::route::slot_of;
-use self::run::{Runner, Step};
+use self::run::{Runner, StepResult};
 use crate::gateway::Gateway;
-use crate::observe::Ran;
-use crate::observe::slots::SlotUse;
-use crate::session::{Hold, ReplyMode, Session};
+use crate::observe::ExecutedCommand;
+use crate::observe::slots::ResourceUsage;
+use crate::session::{ParkReason, ReplyMode, Session};
 
 /// A pipeline pauses after producing this many bytes of output, until they are sent.
-pub(crate) const OUTPUT_PAUSE: usize = 1 << 20;
+pub(crate) const OUTPUT_PAUSE_BYTES: usize = 1 << 20;
 
 /// Bytes of pending output at which an unauthenticated connection pauses. Also bounds its work per
 /// event loop iteration.
@@ -60,91 +60,91 @@ pub(crate) fn process(
     input: &[u8],
     now: Instant,
 ) -> Progress {
-    let mut output = gateway.output_of(session);
+    let mut output = gateway.take_output(session);
     session.running_bytes.set(input.len());
     let mut runner = Runner::new(gateway, session, now);
-    let (progress, hold) = walk(gateway, session, input, &mut runner, &mut output);
+    let (progress, park_reason) = dispatch_commands(gateway, session, input, &mut runner, &mut output);
     let has_batch = runner.finish();
     session.running_bytes.set(0);
     let has_output = !output.is_empty();
-    gateway.output_to(session, output);
-    let hold = if has_batch { Hold::Batch } else { hold };
+    gateway.restore_output(session, output);
+    let park_reason = if has_batch { ParkReason::Batch } else { park_reason };
     session.time_committed.set(false);
-    if !matches!(hold, Hold::Lease | Hold::Expiry | Hold::Leader | Hold::InFlight) {
-        session.leaderless.set(None);
+    if !matches!(park_reason, ParkReason::Lease | ParkReason::Expiry | ParkReason::Leader | ParkReason::InFlight) {
+        session.leaderless_since.set(None);
     }
-    if hold != Hold::Free {
-        gateway.hold(session, hold);
+    if park_reason != ParkReason::NotParked {
+        gateway.park(session, park_reason);
     }
     // Output that precedes a batch is sent together with the batch's replies.
     if has_output && !has_batch {
-        gateway.flusher.mark(session);
+        gateway.flusher.mark_dirty(session);
     }
     progress
 }
 
-fn walk(
+fn dispatch_commands(
     gateway: &Rc<Gateway>,
     session: &Rc<Session>,
     input: &[u8],
     runner: &mut Runner<'_>,
     output: &mut Vec<u8>,
-) -> (Progress, Hold) {
+) -> (Progress, ParkReason) {
     let mut chunk = gateway.chunk.borrow_mut();
     let mut at = 0;
     loop {
         // Before a client has authenticated, every command can change what is allowed next.
         let authenticated = session.authenticated.get();
-        let most = if authenticated { AHEAD } else { 1 };
+        let commands_max = if authenticated { PREFETCH_BATCH } else { 1 };
         let limits = quoris_resp::Limits { authenticated, ..gateway.limits.get() };
         let state = &mut *session.input.borrow_mut();
-        let tail = chunk.parse(state, &limits, &gateway.registry, (input, at), most);
+        let tail = chunk.parse(state, &limits, &gateway.registry, (input, at), commands_max);
         chunk.prepare(&gateway.shard.engine.borrow(), &gateway.registry, input, session.db.get());
-        for found in chunk.found() {
-            let mark = output.len();
-            let step = runner.step(found, input, output);
-            if matches!(step, Step::Next | Step::Done(_)) {
-                weigh(gateway, session, found, input, output.len().saturating_sub(mark));
+        for parsed in chunk.parsed() {
+            let reply_start = output.len();
+            let step = runner.step(parsed, input, output);
+            if matches!(step, StepResult::Next | StepResult::ParkAfter(_)) {
+                record_sizes(gateway, session, parsed, input, output.len().saturating_sub(reply_start));
             }
             match step {
-                Step::Next if output.len() > OUTPUT_PAUSE => {
+                StepResult::Next if output.len() > OUTPUT_PAUSE_BYTES => {
                     gateway.shard.note_allocation(output.len());
                     state.parser = RequestParser::default();
-                    return (Progress { consumed: found.end, wants_more: false }, Hold::Free);
+                    return (Progress { consumed: parsed.end, wants_more: false }, ParkReason::NotParked);
                 }
-                Step::Next => {}
-                Step::Stop(hold) => {
+                StepResult::Next => {}
+                StepResult::ParkAndRetry(park_reason) => {
                     state.parser = RequestParser::default();
-                    return (Progress { consumed: found.start, wants_more: false }, hold);
+                    return (Progress { consumed: parsed.start, wants_more: false }, park_reason);
                 }
-                Step::Done(hold) => {
+                StepResult::ParkAfter(park_reason) => {
                     state.parser = RequestParser::default();
-                    return (Progress { consumed: found.end, wants_more: false }, hold);
+                    return (Progress { consumed: parsed.end, wants_more: false }, park_reason);
                 }
-                Step::Close => {
+                StepResult::Close => {
                     session.close_after_reply();
-                    return (Progress { consumed: input.len(), wants_more: true }, Hold::Free);
+                    return (Progress { consumed: input.len(), wants_more: true }, ParkReason::NotParked);
                 }
             }
         }
         at = chunk.end;
         match tail {
             Tail::Incomplete => {
-                return (Progress { consumed: at, wants_more: true }, Hold::Free);
+                return (Progress { consumed: at, wants_more: true }, ParkReason::NotParked);
             }
-            Tail::Broken(_) if runner.has_batch() => {
+            Tail::Invalid(_) if runner.has_batch() => {
                 state.parser = RequestParser::default();
-                return (Progress { consumed: at, wants_more: false }, Hold::Batch);
+                return (Progress { consumed: at, wants_more: false }, ParkReason::Batch);
             }
-            Tail::Broken(error) => {
+            Tail::Invalid(error) => {
                 let text = format!("ERR {error}");
                 Writer::new(output, session.protocol.get()).error(&text);
-                gateway.stats.error("ERR");
+                gateway.stats.record_error("ERR");
                 session.close_after_reply();
-                return (Progress { consumed: input.len(), wants_more: true }, Hold::Free);
+                return (Progress { consumed: input.len(), wants_more: true }, ParkReason::NotParked);
             }
             Tail::More if !authenticated && output.len() > UNAUTHENTICATED_OUTPUT_PAUSE => {
-                return (Progress { consumed: at, wants_more: false }, Hold::Free);
+                return (Progress { consumed: at, wants_more: false }, ParkReason::NotParked);
             }
             Tail::More => {}
         }
@@ -154,23 +154,23 @@ fn walk(
 /// Records a dispatched command's request and reply sizes for the slot statistics, hot keys and
 /// command logs. `reply` excludes replies that are produced later by a batch.
 #[inline]
-fn weigh(gateway: &Gateway, session: &Session, found: &Found, input: &[u8], reply: usize) {
-    let (observe, request) = (&gateway.observe, found.end - found.start);
-    if observe.charges()
-        && let Some(number) = found.number
+fn record_sizes(gateway: &Gateway, session: &Session, parsed: &ParsedCommand, input: &[u8], reply: usize) {
+    let (instruments, request) = (&gateway.instruments, parsed.end - parsed.start);
+    if instruments.tracks_key_usage()
+        && let Some(number) = parsed.number
     {
         let (bytes_in, bytes_out) = (request as u64, reply as u64);
-        let spent = SlotUse { bytes_in, bytes_out, ..SlotUse::default() };
-        observe.charge(gateway.registry.entry(number), &found.args(input), spent);
+        let usage = ResourceUsage { bytes_in, bytes_out, ..ResourceUsage::default() };
+        instruments.record_key_usage(gateway.registry.entry(number), &parsed.args(input), usage);
     }
-    let logs = [(&observe.large_requests, request), (&observe.large_replies, reply)];
+    let logs = [(&instruments.large_requests, request), (&instruments.large_replies, reply)];
     for (log, bytes) in logs {
         if log.wants(bytes)
-            && let Some(number) = found.number
+            && let Some(number) = parsed.number
         {
-            let (entry, args) = (gateway.registry.entry(number), found.args(input));
-            let ran = Ran { session, entry, args, db: session.db.get(), time: None };
-            gateway.note_large(log, bytes, &ran);
+            let (entry, args) = (gateway.registry.entry(number), parsed.args(input));
+            let ran = ExecutedCommand { session, entry, args, db: session.db.get(), time: None };
+            gateway.log_large_command(log, bytes, &ran);
         }
     }
 }
@@ -178,12 +178,12 @@ fn weigh(gateway: &Gateway, session: &Session, found: &Found, input: &[u8], repl
 /// Applies `CLIENT REPLY`: discards the reply that starts at `reply_start` if the client suppressed
 /// it.
 #[inline]
-pub(crate) fn silence(session: &Session, output: &mut Vec<u8>, mark: usize) {
+pub(crate) fn apply_reply_mode(session: &Session, output: &mut Vec<u8>, reply_start: usize) {
     match session.reply_mode.get() {
         ReplyMode::On => {}
-        ReplyMode::Off => output.truncate(mark),
+        ReplyMode::Off => output.truncate(reply_start),
         ReplyMode::Skip => {
-            output.truncate(mark);
+            output.truncate(reply_start);
             session.reply_mode.set(ReplyMode::On);
         }
         ReplyMode::SkipNext => session.reply_mode.set(ReplyMode::Skip),

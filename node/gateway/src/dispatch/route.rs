@@ -5,263 +5,263 @@ use quoris_engine::commands::check_slots;
 use quoris_engine::spec::Flags;
 use quoris_engine::{Args, CommandError, Slot, error, version};
 
-use super::run::{Runner, Standing, Verdict};
-use crate::registry::{Entry, Keys};
-use crate::replies;
-use crate::session::Hold;
+use super::run::{Runner, LeaderState, RouteDecision};
+use crate::registry::{CommandEntry, Keys};
+use crate::node_error;
+use crate::session::ParkReason;
 use crate::transactions::Transaction;
 
 impl Runner<'_> {
     /// Routes an engine command. `first` is the slot of its first key, if known.
     #[inline]
-    pub(super) fn verdict(
+    pub(super) fn route_command(
         &mut self,
-        entry: &Entry,
+        entry: &CommandEntry,
         args: &Args<'_>,
         first: Option<Slot>,
         writes: bool,
-    ) -> Verdict {
-        let standing = self.standing();
-        let verdict = self.verdict_as(standing, entry, args, first, writes);
-        let verdict = self.if_known_to_all(verdict, entry);
-        self.if_there_is_room(verdict, entry, writes)
+    ) -> RouteDecision {
+        let leader_state = self.leader_state();
+        let decision = self.route_with_state(leader_state, entry, args, first, writes);
+        let decision = self.check_engine_version(decision, entry);
+        self.check_memory(decision, entry, writes)
     }
 
     /// Routes a command that is about to run. A read also waits for due expiries.
     #[inline(always)]
     #[expect(clippy::inline_always, reason = "measured: it runs for every request")]
-    pub(super) fn verdict_to_run(
+    pub(super) fn route_to_run(
         &mut self,
-        entry: &Entry,
+        entry: &CommandEntry,
         args: &Args<'_>,
         first: Option<Slot>,
         writes: bool,
-    ) -> Verdict {
-        match self.verdict(entry, args, first, writes) {
-            Verdict::Here if !writes => self.verdict_on_expiry(entry, args),
-            verdict => verdict,
+    ) -> RouteDecision {
+        match self.route_command(entry, args, first, writes) {
+            RouteDecision::Execute if !writes => self.check_expiry(entry, args),
+            decision => decision,
         }
     }
 
     /// Routes a command that is only being queued after `MULTI`, which needs no lease.
-    pub(super) fn verdict_to_queue(
+    pub(super) fn route_to_queue(
         &mut self,
-        entry: &Entry,
+        entry: &CommandEntry,
         args: &Args<'_>,
         first: Option<Slot>,
         writes: bool,
-    ) -> Verdict {
-        let standing = Standing { reads: true, ..self.standing() };
-        let verdict = self.verdict_as(standing, entry, args, first, writes);
-        let verdict = self.if_known_to_all(verdict, entry);
+    ) -> RouteDecision {
+        let leader_state = LeaderState { has_lease: true, ..self.leader_state() };
+        let decision = self.route_with_state(leader_state, entry, args, first, writes);
+        let decision = self.check_engine_version(decision, entry);
         // Queuing any command takes memory.
-        match verdict {
-            Verdict::Here if self.gateway.shard.is_out_of_memory() => {
-                Verdict::Refuse(error::OUT_OF_MEMORY)
+        match decision {
+            RouteDecision::Execute if self.gateway.shard.is_out_of_memory() => {
+                RouteDecision::Reject(error::OUT_OF_MEMORY)
             }
-            verdict => verdict,
+            decision => decision,
         }
     }
 
     /// Rejects a command that is newer than the shard's engine version, because older replicas
     /// could not apply it.
     #[inline]
-    fn if_known_to_all(&self, verdict: Verdict, entry: &Entry) -> Verdict {
-        match verdict {
-            Verdict::Here
+    fn check_engine_version(&self, decision: RouteDecision, entry: &CommandEntry) -> RouteDecision {
+        match decision {
+            RouteDecision::Execute
                 if entry.revision > 0 && self.gateway.shard.engine_version() < entry.revision =>
             {
-                Verdict::Refuse(version::NOT_YET)
+                RouteDecision::Reject(version::UPGRADE_PENDING)
             }
-            verdict => verdict,
+            decision => decision,
         }
     }
 
     /// Rejects a `denyoom` write while the shard is out of memory.
     #[inline]
-    fn if_there_is_room(&self, verdict: Verdict, entry: &Entry, writes: bool) -> Verdict {
+    fn check_memory(&self, decision: RouteDecision, entry: &CommandEntry, writes: bool) -> RouteDecision {
         let needs_room = writes && entry.has(Flags::DENYOOM);
-        match verdict {
-            Verdict::Here if needs_room && self.gateway.shard.is_out_of_memory() => {
-                Verdict::Refuse(error::OUT_OF_MEMORY)
+        match decision {
+            RouteDecision::Execute if needs_room && self.gateway.shard.is_out_of_memory() => {
+                RouteDecision::Reject(error::OUT_OF_MEMORY)
             }
-            verdict => verdict,
+            decision => decision,
         }
     }
 
     #[inline(always)]
     #[expect(clippy::inline_always, reason = "measured: it runs for every request")]
-    fn verdict_as(
+    fn route_with_state(
         &mut self,
-        standing: Standing,
-        entry: &Entry,
+        leader_state: LeaderState,
+        entry: &CommandEntry,
         args: &Args<'_>,
         first: Option<Slot>,
         writes: bool,
-    ) -> Verdict {
-        if let Some(error) = self.gateway.upstream.refusal(writes) {
-            return Verdict::Refuse(error);
+    ) -> RouteDecision {
+        if let Some(error) = self.gateway.upstream.rejection(writes) {
+            return RouteDecision::Reject(error);
         }
-        let is_mine = self.gateway.is_single_shard.get()
+        let is_owned = self.gateway.is_single_shard.get()
             || match (entry.keys, first) {
                 (Keys::None, _) => true,
-                (Keys::One(_), Some(slot)) => self.gateway.owned.borrow().has(slot),
+                (Keys::One(_), Some(slot)) => self.gateway.owned_slots.borrow().contains(slot),
                 _ => false,
             };
-        if is_mine && standing.leads {
-            if writes || standing.reads || self.has_batch() || self.session.permit.get() {
-                return Verdict::Here;
+        if is_owned && leader_state.is_leader {
+            if writes || leader_state.has_lease || self.has_batch() || self.session.read_index_confirmed.get() {
+                return RouteDecision::Execute;
             }
-            return self.wait(Hold::Lease);
+            return self.wait(ParkReason::Lease);
         }
-        self.decide(entry, args, first, writes, standing)
+        self.route_slow_path(entry, args, first, writes, leader_state)
     }
 
     #[cold]
-    fn decide(
+    fn route_slow_path(
         &mut self,
-        entry: &Entry,
+        entry: &CommandEntry,
         args: &Args<'_>,
         first: Option<Slot>,
         writes: bool,
-        standing: Standing,
-    ) -> Verdict {
+        leader_state: LeaderState,
+    ) -> RouteDecision {
         let slot = match slot_of(entry, args, first, self.gateway.is_single_shard.get()) {
             Ok(Some(slot)) => slot,
-            Ok(None) => return self.decide_keyless(writes, standing),
-            Err(error) => return Verdict::Refuse(error),
+            Ok(None) => return self.route_keyless(writes, leader_state),
+            Err(error) => return RouteDecision::Reject(error),
         };
-        self.decide_slot(slot, writes, !writes, standing)
+        self.route_by_slot(slot, writes, !writes, leader_state)
     }
 
     /// Routes by slot. `wants_lease` is set if the result depends on the applied state.
-    pub(super) fn decide_slot(
+    pub(super) fn route_by_slot(
         &mut self,
         slot: Slot,
         writes: bool,
         wants_lease: bool,
-        standing: Standing,
-    ) -> Verdict {
+        leader_state: LeaderState,
+    ) -> RouteDecision {
         // A learner has only part of the data, and a diverged replica has the wrong data.
         let shard = &self.gateway.shard;
-        let has_all = !shard.verifying.is_wrong() && shard.group().votes();
-        let may_read = self.session.readonly.get() && has_all;
+        let has_full_data = !shard.verifier.has_diverged() && shard.group().is_voter();
+        let may_read = self.session.readonly.get() && has_full_data;
         let readonly = may_read && !writes;
         let route = self.gateway.routes().decide(
             slot,
-            standing.leads,
+            leader_state.is_leader,
             readonly,
             self.session.is_encrypted.get(),
         );
-        if self.gateway.shard.holds_back(slot, standing.leads, &route) {
-            return self.wait(Hold::Leader);
+        if self.gateway.shard.must_hold(slot, leader_state.is_leader, &route) {
+            return self.wait(ParkReason::Leader);
         }
         match route {
-            Route::Local if !standing.leads => Verdict::Here,
-            Route::Local if !wants_lease || standing.reads => Verdict::Here,
-            Route::Local if self.has_batch() || self.session.permit.get() => Verdict::Here,
-            Route::Local => self.wait(Hold::Lease),
+            Route::Local if !leader_state.is_leader => RouteDecision::Execute,
+            Route::Local if !wants_lease || leader_state.has_lease => RouteDecision::Execute,
+            Route::Local if self.has_batch() || self.session.read_index_confirmed.get() => RouteDecision::Execute,
+            Route::Local => self.wait(ParkReason::Lease),
             Route::Moved { host, port } => {
-                Verdict::Refuse(replies::moved(slot.number(), &host, port))
+                RouteDecision::Reject(node_error::moved(slot.number(), &host, port))
             }
-            Route::LeaderUnknown => self.wait(Hold::Leader),
-            Route::Down(why) => Verdict::Refuse(CommandError::text(why)),
+            Route::LeaderUnknown => self.wait(ParkReason::Leader),
+            Route::Down(reason) => RouteDecision::Reject(CommandError::text(reason)),
         }
     }
 
     /// Routes a command without keys, which cannot be redirected. As in Redis, reads run on any
     /// node. They wait while there is no leader, which includes a starting node that has not
     /// applied its log yet.
-    fn decide_keyless(&mut self, writes: bool, standing: Standing) -> Verdict {
-        if self.gateway.shard.verifying.is_wrong() {
-            return Verdict::Refuse(replies::WRONG_STATE);
+    fn route_keyless(&mut self, writes: bool, leader_state: LeaderState) -> RouteDecision {
+        if self.gateway.shard.verifier.has_diverged() {
+            return RouteDecision::Reject(node_error::DIVERGED);
         }
         if let Err(refusal) = self.gateway.check_membership() {
-            return Verdict::Refuse(refusal);
+            return RouteDecision::Reject(refusal);
         }
-        if standing.leads {
-            return Verdict::Here;
+        if leader_state.is_leader {
+            return RouteDecision::Execute;
         }
         let group = self.gateway.shard.group();
         if group.is_leader() {
             // Leadership is not confirmed yet, or is being transferred.
-            return self.wait(Hold::Leader);
+            return self.wait(ParkReason::Leader);
         }
         match (group.leader().is_some(), writes) {
-            (true, false) if !group.votes() => Verdict::Refuse(replies::LOADING),
-            (true, false) => Verdict::Here,
-            (true, true) => Verdict::Refuse(replies::READ_ONLY),
+            (true, false) if !group.is_voter() => RouteDecision::Reject(node_error::LOADING),
+            (true, false) => RouteDecision::Execute,
+            (true, true) => RouteDecision::Reject(node_error::READ_ONLY),
             (false, false) if self.session.readonly.get() && !group.is_recovering() => {
-                Verdict::Here
+                RouteDecision::Execute
             }
-            (false, _) => self.wait(Hold::Leader),
+            (false, _) => self.wait(ParkReason::Leader),
         }
     }
 
     /// Routes a command on shard channels, which any replica of the shard can serve.
-    pub(super) fn channel_verdict(&mut self, entry: &Entry, args: &Args<'_>) -> Verdict {
+    pub(super) fn route_shard_channel(&mut self, entry: &CommandEntry, args: &Args<'_>) -> RouteDecision {
         let slot = match slot_of(entry, args, None, self.gateway.is_single_shard.get()) {
             Ok(Some(slot)) => slot,
             // Without a channel argument it applies to the client's own subscriptions.
-            Ok(None) => return Verdict::Here,
-            Err(error) => return Verdict::Refuse(error),
+            Ok(None) => return RouteDecision::Execute,
+            Err(error) => return RouteDecision::Reject(error),
         };
-        let leads = self.standing().leads;
-        match self.gateway.routes().decide(slot, leads, true, self.session.is_encrypted.get()) {
-            Route::Local => Verdict::Here,
+        let is_leader = self.leader_state().is_leader;
+        match self.gateway.routes().decide(slot, is_leader, true, self.session.is_encrypted.get()) {
+            Route::Local => RouteDecision::Execute,
             Route::Moved { host, port } => {
-                Verdict::Refuse(replies::moved(slot.number(), &host, port))
+                RouteDecision::Reject(node_error::moved(slot.number(), &host, port))
             }
-            Route::LeaderUnknown => self.wait(Hold::Leader),
-            Route::Down(why) => Verdict::Refuse(CommandError::text(why)),
+            Route::LeaderUnknown => self.wait(ParkReason::Leader),
+            Route::Down(reason) => RouteDecision::Reject(CommandError::text(reason)),
         }
     }
 
     /// Routes a transaction. If `watches` is set it depends on the applied state, so it needs the
     /// lease even if it writes.
-    pub(super) fn verdict_on(&mut self, transaction: &Transaction, watches: bool) -> Verdict {
+    pub(super) fn route_transaction(&mut self, transaction: &Transaction, watches: bool) -> RouteDecision {
         if !transaction.needs_data() && !watches {
-            return Verdict::Here;
+            return RouteDecision::Execute;
         }
-        if transaction.has_slots() && !self.gateway.is_single_shard.get() {
-            return Verdict::Refuse(replies::CROSS_SLOT);
+        if transaction.is_cross_slot() && !self.gateway.is_single_shard.get() {
+            return RouteDecision::Reject(node_error::CROSS_SLOT);
         }
-        let (writes, standing) = (transaction.writes(), self.standing());
-        if let Some(error) = self.gateway.upstream.refusal(writes) {
-            return Verdict::Refuse(error);
+        let (writes, leader_state) = (transaction.writes(), self.leader_state());
+        if let Some(error) = self.gateway.upstream.rejection(writes) {
+            return RouteDecision::Reject(error);
         }
         let wants_lease = watches || !writes;
-        let lacks_lease = standing.leads && wants_lease && !standing.reads;
+        let lacks_lease = leader_state.is_leader && wants_lease && !leader_state.has_lease;
         match transaction.slot() {
-            Some(slot) => self.decide_slot(slot, writes, wants_lease, standing),
-            None if lacks_lease && !self.has_batch() && !self.session.permit.get() => {
-                self.wait(Hold::Lease)
+            Some(slot) => self.route_by_slot(slot, writes, wants_lease, leader_state),
+            None if lacks_lease && !self.has_batch() && !self.session.read_index_confirmed.get() => {
+                self.wait(ParkReason::Lease)
             }
-            None => self.decide_keyless(writes, standing),
+            None => self.route_keyless(writes, leader_state),
         }
     }
 
     /// Parks the command, or rejects it with `CLUSTERDOWN` if it has waited too long.
     #[cold]
-    pub(super) fn wait(&mut self, hold: Hold) -> Verdict {
+    pub(super) fn wait(&mut self, park_reason: ParkReason) -> RouteDecision {
         if self.has_batch() {
-            return Verdict::Wait(Hold::Batch);
+            return RouteDecision::Wait(ParkReason::Batch);
         }
         if self.has_waited_too_long() {
-            return Verdict::Refuse(replies::CLUSTER_DOWN);
+            return RouteDecision::Reject(node_error::CLUSTER_DOWN);
         }
-        Verdict::Wait(hold)
+        RouteDecision::Wait(park_reason)
     }
 
     /// Whether the connection's next command has waited longer than the leaderless timeout. The
     /// first call starts the timer.
     pub(super) fn has_waited_too_long(&self) -> bool {
-        let since = self.session.leaderless.get().unwrap_or(self.now);
-        self.session.leaderless.set(Some(since));
+        let since = self.session.leaderless_since.get().unwrap_or(self.now);
+        self.session.leaderless_since.set(Some(since));
         let limit = self.gateway.cluster().timing().leaderless_timeout();
         let is_too_long = self.now.saturating_duration_since(since) > limit;
         if is_too_long {
-            self.session.leaderless.set(None);
+            self.session.leaderless_since.set(None);
         }
         is_too_long
     }
@@ -269,7 +269,7 @@ impl Runner<'_> {
 
 /// Returns the common slot of a command's keys, or `None` if it has no keys.
 pub(crate) fn slot_of(
-    entry: &Entry,
+    entry: &CommandEntry,
     args: &Args<'_>,
     first: Option<Slot>,
     is_single_shard: bool,
@@ -279,16 +279,16 @@ pub(crate) fn slot_of(
         (Keys::One(_), Some(_)) => return Ok(first),
         _ => {}
     }
-    let mut words = Vec::new();
+    let mut key_indexes = Vec::new();
     for spec in entry.command.spec.key_specs.iter().flatten() {
         // A malformed command fails in its handler, with the handler's error message.
-        let _ = spec.find_in(args.len(), |word| args.get(word), &mut words);
+        let _ = spec.find_in(args.len(), |word| args.get(word), &mut key_indexes);
     }
-    let mut slots = words.iter().map(|word| Slot::of_key(args.get(*word)));
+    let mut slots = key_indexes.iter().map(|word| Slot::of_key(args.get(*word)));
     let Some(slot) = slots.next() else { return Ok(first) };
     if !is_single_shard {
         if slots.any(|other| other != slot) {
-            return Err(replies::CROSS_SLOT);
+            return Err(node_error::CROSS_SLOT);
         }
         check_slots(entry.command, args)?;
     }

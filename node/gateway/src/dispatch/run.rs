@@ -3,53 +3,53 @@
 use std::rc::Rc;
 use std::time::Duration;
 
-use quoris_engine::scripting::ReadsBecause;
+use quoris_engine::scripting::ReadOnlyReason;
 use quoris_engine::spec::Flags;
 use quoris_engine::{Args, Command, CommandError, Run, error};
 use quoris_resp::{Writer, encode_command};
 use tokio::time::Instant;
 
 use super::admission::LARGE_REQUEST;
-use super::chunk::Found;
+use super::chunk::ParsedCommand;
 use super::route::slot_of;
-use super::silence;
-use crate::blocking::{Waiter, is_nothing, may_wait};
+use super::apply_reply_mode;
+use crate::blocking::{Waiter, is_null_reply, may_block};
 use crate::commands;
 use crate::flush;
 use crate::gateway::Gateway;
-use crate::observe::Ran;
-use crate::registry::{Entry, Keys, NodeCx, Outcome, Role};
-use crate::replies;
-use crate::scripts::AsRead;
-use crate::session::{Hold, Session};
-use crate::tally::Tally;
-use crate::turn::{Batch, Request, spans_of};
+use crate::observe::ExecutedCommand;
+use crate::registry::{CommandEntry, Keys, NodeCx, Outcome, MultiRole};
+use crate::node_error;
+use crate::scripts::ReadOnlyVariant;
+use crate::session::{ParkReason, Session};
+use crate::command_timer::CommandTimer;
+use crate::batch::{Batch, Request, spans_of};
 
 /// How the pipeline continues after a command.
-pub(super) enum Step {
+pub(super) enum StepResult {
     /// The command was consumed; continue with the next one.
     Next,
     /// The command did not run. Park the connection and retry the command later.
-    Stop(Hold),
+    ParkAndRetry(ParkReason),
     /// The command was consumed. Park the connection before the next one.
-    Done(Hold),
+    ParkAfter(ParkReason),
     /// Close the connection after the reply.
     Close,
 }
 
 /// Whether a command can run on this node now.
-pub(super) enum Verdict {
-    Here,
-    Refuse(CommandError),
-    Wait(Hold),
+pub(super) enum RouteDecision {
+    Execute,
+    Reject(CommandError),
+    Wait(ParkReason),
 }
 
 /// A snapshot of this node's leadership, cached while a connection's input is processed.
 #[derive(Clone, Copy)]
-pub(super) struct Standing {
-    pub(super) leads: bool,
+pub(super) struct LeaderState {
+    pub(super) is_leader: bool,
     /// The leader lease is valid, so reads are linearizable.
-    pub(super) reads: bool,
+    pub(super) has_lease: bool,
     /// Something in the selected database may be due to expire.
     pub(super) has_pending_expiry: bool,
 }
@@ -60,12 +60,12 @@ pub(super) struct Runner<'a> {
     pub(super) session: &'a Rc<Session>,
     pub(super) now: Instant,
     pub(super) now_ms: u64,
-    standing: Option<Standing>,
+    leader_state: Option<LeaderState>,
     /// A write of this pipeline is in the open batch.
     pub(super) has_batch: bool,
-    pub(super) tally: Tally<'a>,
-    pub(super) ran: u64,
-    pub(super) last: Option<u16>,
+    pub(super) timer: CommandTimer<'a>,
+    pub(super) command_count: u64,
+    pub(super) last_command: Option<u16>,
 }
 
 impl<'a> Runner<'a> {
@@ -75,11 +75,11 @@ impl<'a> Runner<'a> {
             session,
             now,
             now_ms: gateway.shard.ms_at(now),
-            standing: None,
+            leader_state: None,
             has_batch: false,
-            tally: Tally::new(gateway, now),
-            ran: 0,
-            last: None,
+            timer: CommandTimer::new(gateway, now),
+            command_count: 0,
+            last_command: None,
         }
     }
 
@@ -89,14 +89,14 @@ impl<'a> Runner<'a> {
 
     /// Updates the statistics. Returns `true` if the connection must wait for the open batch.
     pub(super) fn finish(mut self) -> bool {
-        self.tally.close();
+        self.timer.flush();
         let session = self.session;
-        session.commands.set(session.commands.get() + self.ran);
-        if self.last.is_some() {
-            session.last_command.set(self.last);
+        session.commands.set(session.commands.get() + self.command_count);
+        if self.last_command.is_some() {
+            session.last_command.set(self.last_command);
         }
         if self.has_batch {
-            self.gateway.observe.traces.joined(self.now);
+            self.gateway.instruments.traces.joined(self.now);
             self.gateway.flusher.wake();
         }
         self.has_batch
@@ -105,75 +105,75 @@ impl<'a> Runner<'a> {
     /// Checks, routes and executes one command.
     #[inline(always)]
     #[expect(clippy::inline_always, reason = "measured: it runs for every request")]
-    pub(super) fn step(&mut self, found: &Found, input: &[u8], output: &mut Vec<u8>) -> Step {
-        let args = found.args(input);
-        let Some(number) = found.number else { return self.refuse_unknown(&args, output) };
+    pub(super) fn step(&mut self, parsed: &ParsedCommand, input: &[u8], output: &mut Vec<u8>) -> StepResult {
+        let args = parsed.args(input);
+        let Some(number) = parsed.number else { return self.reject_unknown(&args, output) };
         let entry = self.gateway.registry.entry(number);
-        if !self.session.is_free.get()
+        if !self.session.acl_unrestricted.get()
             && let Some(step) = self.check_client(entry, &args, output)
         {
             return step;
         }
         if self.session.is_subscriber.get()
-            && let Some(error) = commands::pubsub::refusal(self.session, entry)
+            && let Some(error) = commands::pubsub::subscribed_mode_error(self.session, entry)
         {
-            return self.refuse(entry, &error, output);
+            return self.reject(entry, &error, output);
         }
-        if self.gateway.shard.loading.refuses() && needs_data(self.gateway, entry) {
-            return self.refuse(entry, &replies::LOADING, output);
+        if self.gateway.shard.loading.rejects_commands() && needs_data(self.gateway, entry) {
+            return self.reject(entry, &node_error::LOADING, output);
         }
         if self.gateway.scripts.is_running()
             && !entry.has(Flags::ALLOW_BUSY)
-            && let Some(step) = self.while_script_runs(found, entry, args, output)
+            && let Some(step) = self.while_script_runs(parsed, entry, args, output)
         {
             return step;
         }
         if self.session.is_in_multi() {
             match entry.role {
-                Role::Queued | Role::Select | Role::ConfigSet => {
-                    return self.queue(found, entry, input, output);
+                MultiRole::Queued | MultiRole::Select | MultiRole::ConfigSet => {
+                    return self.queue(parsed, entry, input, output);
                 }
-                Role::Exec => return self.exec(entry, &args, output),
-                Role::Instant | Role::Free | Role::Watch => {}
+                MultiRole::Exec => return self.exec(entry, &args, output),
+                MultiRole::SessionOnly | MultiRole::NotQueued | MultiRole::Watch => {}
             }
         }
         let as_read = self.as_read(entry, &args);
         let writes = match entry.command.run {
             Run::Read(_) if entry.handler.is_none() => false,
-            Run::Write(_) if self.gateway.concerns_all_shards(entry) => {
+            Run::Write(_) if self.gateway.is_cluster_wide(entry) => {
                 return self.node_command(entry, args, output);
             }
             Run::Write(_) => as_read.is_none(),
             _ => return self.node_command(entry, args, output),
         };
-        match self.verdict_to_run(entry, &args, found.prepared.map(|ready| ready.slot), writes) {
-            Verdict::Here => {}
-            Verdict::Refuse(error) => return self.refuse(entry, &error, output),
-            Verdict::Wait(hold) => return Step::Stop(hold),
+        match self.route_to_run(entry, &args, parsed.prepared.map(|ready| ready.slot), writes) {
+            RouteDecision::Execute => {}
+            RouteDecision::Reject(error) => return self.reject(entry, &error, output),
+            RouteDecision::Wait(park_reason) => return StepResult::ParkAndRetry(park_reason),
         }
-        if self.gateway.is_paused(writes, entry.is_held && as_read.is_none()) {
-            return Step::Stop(Hold::Paused);
+        if self.gateway.is_paused(writes, entry.pauses_as_write && as_read.is_none()) {
+            return StepResult::ParkAndRetry(ParkReason::Paused);
         }
         if self.has_batch && as_read.is_some() {
             // Run the script after the batch: it can yield there, but not inside an entry.
-            return Step::Stop(Hold::Batch);
+            return StepResult::ParkAndRetry(ParkReason::Batch);
         }
-        if (writes || self.has_batch) && self.gateway.turn.borrow().is_full() {
+        if (writes || self.has_batch) && self.gateway.open_batch.borrow().is_full() {
             if self.has_batch {
-                return Step::Stop(Hold::Batch);
+                return StepResult::ParkAndRetry(ParkReason::Batch);
             }
-            flush::end_batch(self.gateway);
+            flush::propose_batch(self.gateway);
         }
-        let request_bytes = found.end - found.start;
+        let request_bytes = parsed.end - parsed.start;
         if writes && (entry.needs_budget || request_bytes > LARGE_REQUEST) {
             match self.admit_command(entry, &args, request_bytes) {
-                Verdict::Here => {}
-                Verdict::Refuse(error) => return self.refuse(entry, &error, output),
-                Verdict::Wait(hold) => return Step::Stop(hold),
+                RouteDecision::Execute => {}
+                RouteDecision::Reject(error) => return self.reject(entry, &error, output),
+                RouteDecision::Wait(park_reason) => return StepResult::ParkAndRetry(park_reason),
             }
         }
-        self.ran += 1;
-        self.last = Some(number);
+        self.command_count += 1;
+        self.last_command = Some(number);
         if let Some(as_read) = as_read {
             return self.script(entry, as_read, args, output);
         }
@@ -182,100 +182,100 @@ impl<'a> Runner<'a> {
         }
         let request = Request {
             args,
-            encoded: found.encoded(input),
+            encoded: parsed.encoded(input),
             number,
             db: self.session.db.get(),
-            prepared: found.prepared,
+            prepared: parsed.prepared,
         };
         if writes && entry.as_read.is_some() {
-            self.act_for_client();
+            self.set_script_caller();
         }
-        let mut turn = self.gateway.turn.borrow_mut();
-        let join = if writes { Batch::write } else { Batch::ride };
-        let first = turn.items.len();
-        join(&mut turn, self.session, &request);
-        drop(turn);
+        let mut open_batch = self.gateway.open_batch.borrow_mut();
+        let join = if writes { Batch::push_write } else { Batch::push_read };
+        let first = open_batch.items.len();
+        join(&mut open_batch, self.session, &request);
+        drop(open_batch);
         self.has_batch = true;
         if writes {
-            self.gateway.try_behind(first);
+            self.gateway.enqueue_wakeups(first);
         }
-        if may_wait(entry, &args) {
-            self.gateway.begin_to_try(self.session);
-            return Step::Done(Hold::Batch);
+        if may_block(entry, &args) {
+            self.gateway.mark_first_attempt(self.session);
+            return StepResult::ParkAfter(ParkReason::Batch);
         }
-        Step::Next
+        StepResult::Next
     }
 
     /// Returns the read-only variant to run instead of a scripting command. That applies if the
     /// script is declared or called read-only, or if this node is a follower or a replica of an
     /// upstream master.
     #[inline]
-    pub(super) fn as_read(&self, entry: &Entry, args: &Args<'_>) -> Option<AsRead> {
+    pub(super) fn as_read(&self, entry: &CommandEntry, args: &Args<'_>) -> Option<ReadOnlyVariant> {
         let command = entry.as_read?;
-        let is_stated = !entry.command.writes()
-            || self.gateway.shard.engine.borrow().is_reading_script(entry.command, args);
-        if is_stated {
-            return Some(AsRead { command, because: ReadsBecause::Stated });
+        let is_declared = !entry.command.writes()
+            || self.gateway.shard.engine.borrow().is_read_only_script(entry.command, args);
+        if is_declared {
+            return Some(ReadOnlyVariant { command, reason: ReadOnlyReason::Declared });
         }
-        let follows = self.gateway.shard.joined().is_some_and(|group| !group.is_leader());
-        (follows && self.may_run_here(entry, args) || self.gateway.upstream.is_on())
-            .then_some(AsRead { command, because: ReadsBecause::Follows })
+        let is_follower = self.gateway.shard.try_group().is_some_and(|group| !group.is_leader());
+        (is_follower && self.may_run_on_follower(entry, args) || self.gateway.upstream.is_on())
+            .then_some(ReadOnlyVariant { command, reason: ReadOnlyReason::NotLeader })
     }
 
     /// Whether a follower runs this script itself: a leader is known, and the script has no keys or
     /// the connection is `READONLY`.
     #[cold]
-    fn may_run_here(&self, entry: &Entry, args: &Args<'_>) -> bool {
+    fn may_run_on_follower(&self, entry: &CommandEntry, args: &Args<'_>) -> bool {
         let has_keys = || !matches!(slot_of(entry, args, None, true), Ok(None));
         self.gateway.shard.group().leader().is_some()
             && (self.session.readonly.get() || !has_keys())
     }
 
     /// Discards the cached [`LeaderState`] after a command that may have changed it.
-    pub(super) fn forget_standing(&mut self) {
-        self.standing = None;
+    pub(super) fn invalidate_leader_state(&mut self) {
+        self.leader_state = None;
     }
 
-    pub(super) fn standing(&mut self) -> Standing {
+    pub(super) fn leader_state(&mut self) -> LeaderState {
         let Runner { gateway, session, now, now_ms, .. } = *self;
-        *self.standing.get_or_insert_with(|| {
-            let group = gateway.shard.joined().expect("the group starts before the first client");
-            let leads = gateway.takes_writes(&group) && gateway.shard.is_fit();
+        *self.leader_state.get_or_insert_with(|| {
+            let group = gateway.shard.try_group().expect("the group starts before the first client");
+            let is_leader = gateway.accepts_writes(&group) && gateway.shard.can_serve();
             let has_pending_expiry =
                 gateway.shard.engine.borrow().has_pending_expiry(session.db.get(), now_ms);
-            Standing { leads, reads: leads && group.can_read(now), has_pending_expiry }
+            LeaderState { is_leader, has_lease: is_leader && group.can_read(now), has_pending_expiry }
         })
     }
 
     #[inline(always)]
     #[expect(clippy::inline_always, reason = "measured: it runs for every request")]
-    fn read(&mut self, entry: &Entry, args: Args<'_>, output: &mut Vec<u8>) -> Step {
-        let (mark, db) = (output.len(), self.session.db.get());
+    fn read(&mut self, entry: &CommandEntry, args: Args<'_>, output: &mut Vec<u8>) -> StepResult {
+        let (reply_start, db) = (output.len(), self.session.db.get());
         let time = self.run_read(db, entry, args, output);
-        if entry.has(Flags::BLOCKING) && is_nothing(&output[mark..]) && may_wait(entry, &args) {
-            output.truncate(mark);
-            return self.wait_for_entries(entry, args);
+        if entry.has(Flags::BLOCKING) && is_null_reply(&output[reply_start..]) && may_block(entry, &args) {
+            output.truncate(reply_start);
+            return self.block_on_streams(entry, args);
         }
-        self.gateway.observed(&Ran { session: self.session, entry, args, db, time });
-        silence(self.session, output, mark);
-        Step::Next
+        self.gateway.after_command(&ExecutedCommand { session: self.session, entry, args, db, time });
+        apply_reply_mode(self.session, output, reply_start);
+        StepResult::Next
     }
 
     #[cold]
-    fn wait_for_entries(&mut self, entry: &Entry, args: Args<'_>) -> Step {
+    fn block_on_streams(&mut self, entry: &CommandEntry, args: Args<'_>) -> StepResult {
         // The slow log check happens when the client is served.
         let (session, db) = (self.session, self.session.db.get());
-        self.gateway.observed(&Ran { session, entry, args, db, time: None });
+        self.gateway.after_command(&ExecutedCommand { session, entry, args, db, time: None });
         let engine = self.gateway.shard.engine.borrow();
         let expiry_ms = self.gateway.expiry_ms(self.now_ms);
         let waiter = Waiter::new(entry, &args, db, (&engine, self.now, expiry_ms));
-        self.gateway.let_wait(self.session, waiter, None);
-        Step::Done(Hold::Blocked)
+        self.gateway.block_client(self.session, waiter, None);
+        StepResult::ParkAfter(ParkReason::Blocked)
     }
 
-    pub(super) fn read_in(&mut self, db: u16, entry: &Entry, args: Args<'_>, output: &mut Vec<u8>) {
+    pub(super) fn read_in(&mut self, db: u16, entry: &CommandEntry, args: Args<'_>, output: &mut Vec<u8>) {
         let time = self.run_read(db, entry, args, output);
-        self.gateway.observed(&Ran { session: self.session, entry, args, db, time });
+        self.gateway.after_command(&ExecutedCommand { session: self.session, entry, args, db, time });
     }
 
     #[inline(always)]
@@ -283,7 +283,7 @@ impl<'a> Runner<'a> {
     fn run_read(
         &mut self,
         db: u16,
-        entry: &Entry,
+        entry: &CommandEntry,
         args: Args<'_>,
         output: &mut Vec<u8>,
     ) -> Option<Duration> {
@@ -293,11 +293,11 @@ impl<'a> Runner<'a> {
         let limit = self.gateway.shard.output_bytes_max();
         let mut reply = Writer::new(output, self.session.protocol.get()).with_limit(limit);
         let at = self.gateway.read_at(self.session, entry, db, self.now_ms);
-        self.tally.before(entry);
+        self.timer.before(entry);
         let result = self.gateway.shard.engine.borrow().read(at, entry.command, args, &mut reply);
-        let time = self.tally.after(entry);
+        let time = self.timer.after(entry);
         if let Err(error) = result {
-            self.gateway.stats.failed(entry.number);
+            self.gateway.stats.record_failed(entry.number);
             self.gateway.count_error(&error);
         }
         time
@@ -307,94 +307,94 @@ impl<'a> Runner<'a> {
     fn read_script(
         &mut self,
         db: u16,
-        entry: &Entry,
+        entry: &CommandEntry,
         command: &'static Command,
         args: Args<'_>,
         output: &mut Vec<u8>,
     ) -> Option<Duration> {
         // Leadership may have changed since the script was queued.
-        let because = self.as_read(entry, &args).map_or(ReadsBecause::Follows, |it| it.because);
-        self.tally.before(entry);
-        self.gateway.observed_ahead(self.session, entry, args, db);
+        let reason = self.as_read(entry, &args).map_or(ReadOnlyReason::NotLeader, |it| it.reason);
+        self.timer.before(entry);
+        self.gateway.monitor_script(self.session, entry, args, db);
         let at = self.gateway.read_at(self.session, entry, db, self.now_ms);
         self.gateway.read_script(
             self.session,
-            (entry, AsRead { command, because }),
+            (entry, ReadOnlyVariant { command, reason }),
             at,
             args,
             output,
         );
-        self.tally.after(entry)
+        self.timer.after(entry)
     }
 
-    fn node_command(&mut self, entry: &Entry, args: Args<'_>, output: &mut Vec<u8>) -> Step {
-        let Some(handler) = entry.handler else { return Step::Next };
+    fn node_command(&mut self, entry: &CommandEntry, args: Args<'_>, output: &mut Vec<u8>) -> StepResult {
+        let Some(handler) = entry.handler else { return StepResult::Next };
         if self.has_batch {
             return match entry.role {
                 // `MONITOR` must show commands in order, so do not run ahead of the batch.
-                Role::Instant if !self.gateway.observe.is_monitored() => {
-                    self.instant(entry, handler, args)
+                MultiRole::SessionOnly if !self.gateway.instruments.is_monitored() => {
+                    self.run_session_command(entry, handler, args)
                 }
-                _ => Step::Stop(Hold::Batch),
+                _ => StepResult::ParkAndRetry(ParkReason::Batch),
             };
         }
-        let takes_keys = entry.takes_keys();
-        let verdict = match entry.role {
-            _ if entry.keys == Keys::None => Verdict::Here,
-            Role::Watch if self.session.is_in_multi() => Verdict::Here,
-            Role::Watch => self.verdict_to_run(entry, &args, None, false),
-            _ if takes_keys => self.verdict(entry, &args, None, true),
-            _ => self.channel_verdict(entry, &args),
+        let takes_keys = entry.deletes_keys();
+        let decision = match entry.role {
+            _ if entry.keys == Keys::None => RouteDecision::Execute,
+            MultiRole::Watch if self.session.is_in_multi() => RouteDecision::Execute,
+            MultiRole::Watch => self.route_to_run(entry, &args, None, false),
+            _ if takes_keys => self.route_command(entry, &args, None, true),
+            _ => self.route_shard_channel(entry, &args),
         };
-        match verdict {
-            Verdict::Here => {}
-            Verdict::Refuse(error) => return self.refuse(entry, &error, output),
-            Verdict::Wait(hold) => return Step::Stop(hold),
+        match decision {
+            RouteDecision::Execute => {}
+            RouteDecision::Reject(error) => return self.reject(entry, &error, output),
+            RouteDecision::Wait(park_reason) => return StepResult::ParkAndRetry(park_reason),
         }
-        if self.gateway.is_paused(takes_keys, entry.is_held) {
-            return Step::Stop(Hold::Paused);
+        if self.gateway.is_paused(takes_keys, entry.pauses_as_write) {
+            return StepResult::ParkAndRetry(ParkReason::Paused);
         }
-        self.ran += 1;
-        self.last = Some(entry.number);
-        self.session.last_command.set(self.last);
+        self.command_count += 1;
+        self.last_command = Some(entry.number);
+        self.session.last_command.set(self.last_command);
         let db = self.session.db.get();
-        let mark = output.len();
+        let reply_start = output.len();
         let limit = self.gateway.shard.output_bytes_max();
         let mut reply = Writer::new(output, self.session.protocol.get()).with_limit(limit);
         let mut cx = NodeCx { gateway: self.gateway, session: self.session };
-        self.tally.before(entry);
+        self.timer.before(entry);
         let outcome = handler(&mut cx, args, &mut reply);
         let outcome = if reply.is_truncated() { Err(error::REPLY_TOO_LARGE) } else { outcome };
-        let time = self.tally.after(entry);
-        self.gateway.observed(&Ran { session: self.session, entry, args, db, time });
+        let time = self.timer.after(entry);
+        self.gateway.after_command(&ExecutedCommand { session: self.session, entry, args, db, time });
         // The command may have changed this node's leadership state.
-        self.standing = None;
+        self.leader_state = None;
         match outcome {
             Ok(Outcome::Done) => {
-                silence(self.session, output, mark);
-                Step::Next
+                apply_reply_mode(self.session, output, reply_start);
+                StepResult::Next
             }
             Ok(Outcome::Pushed) => {
                 let end = output.len();
-                silence(self.session, output, end);
-                Step::Next
+                apply_reply_mode(self.session, output, end);
+                StepResult::Next
             }
-            Ok(Outcome::Close) => Step::Close,
-            Ok(Outcome::Later(future)) => {
-                *self.session.later.borrow_mut() = Some(future);
-                Step::Done(Hold::Later)
+            Ok(Outcome::Close) => StepResult::Close,
+            Ok(Outcome::Async(future)) => {
+                *self.session.async_command.borrow_mut() = Some(future);
+                StepResult::ParkAfter(ParkReason::AsyncCommand)
             }
             Ok(Outcome::Write(words)) => {
                 self.write_internal(&words);
-                Step::Next
+                StepResult::Next
             }
             Err(error) => {
-                output.truncate(mark);
+                output.truncate(reply_start);
                 Writer::new(output, self.session.protocol.get()).error(error.as_str());
-                self.gateway.stats.failed(entry.number);
+                self.gateway.stats.record_failed(entry.number);
                 self.gateway.count_error(&error);
-                silence(self.session, output, mark);
-                Step::Next
+                apply_reply_mode(self.session, output, reply_start);
+                StepResult::Next
             }
         }
     }
@@ -413,62 +413,62 @@ impl<'a> Runner<'a> {
             db: self.session.db.get(),
             prepared: None,
         };
-        self.gateway.turn.borrow_mut().write(self.session, &request);
+        self.gateway.open_batch.borrow_mut().push_write(self.session, &request);
         self.has_batch = true;
     }
 
-    pub(super) fn refuse(
+    pub(super) fn reject(
         &mut self,
-        entry: &Entry,
+        entry: &CommandEntry,
         error: &CommandError,
         output: &mut Vec<u8>,
-    ) -> Step {
+    ) -> StepResult {
         // A rejected `EXEC` always replies with `EXECABORT`, even without `MULTI`.
-        if self.session.is_in_multi() || entry.role == Role::Exec {
-            return self.doom(Some(entry), error, output);
+        if self.session.is_in_multi() || entry.role == MultiRole::Exec {
+            return self.reject_in_multi(Some(entry), error, output);
         }
         if self.has_batch {
-            return Step::Stop(Hold::Batch);
+            return StepResult::ParkAndRetry(ParkReason::Batch);
         }
-        self.gateway.stats.rejected(entry.number);
+        self.gateway.stats.record_rejected(entry.number);
         self.write_error(error, output);
-        Step::Next
+        StepResult::Next
     }
 
     #[cold]
-    fn refuse_unknown(&mut self, args: &Args<'_>, output: &mut Vec<u8>) -> Step {
+    fn reject_unknown(&mut self, args: &Args<'_>, output: &mut Vec<u8>) -> StepResult {
         if self.session.is_in_multi() {
-            return self.doom_unknown(args, output);
+            return self.reject_unknown_in_multi(args, output);
         }
         if self.has_batch {
-            return Step::Stop(Hold::Batch);
+            return StepResult::ParkAndRetry(ParkReason::Batch);
         }
         if is_http(&args[0]) {
             let (client, peer) = (self.session.id, self.session.peer);
             if self.gateway.unauthenticated.may_warn(self.now) {
                 tracing::warn!(client, %peer, "closing a client that speaks HTTP: possible cross-protocol attack");
             }
-            return Step::Close;
+            return StepResult::Close;
         }
-        let (error, number) = self.gateway.registry.refusal(args);
+        let (error, number) = self.gateway.registry.lookup_error(args);
         if let Some(entry) = number.map(|number| self.gateway.registry.entry(number)) {
-            return self.refuse(entry, &error, output);
+            return self.reject(entry, &error, output);
         }
         self.write_error(&error, output);
-        Step::Next
+        StepResult::Next
     }
 
     fn write_error(&mut self, error: &CommandError, output: &mut Vec<u8>) {
-        let mark = output.len();
+        let reply_start = output.len();
         Writer::new(output, self.session.protocol.get()).error(error.as_str());
         self.gateway.count_error(error);
-        silence(self.session, output, mark);
+        apply_reply_mode(self.session, output, reply_start);
     }
 }
 
 /// Whether a command must be rejected while the data is loading.
 #[cold]
-fn needs_data(gateway: &Gateway, entry: &Entry) -> bool {
+fn needs_data(gateway: &Gateway, entry: &CommandEntry) -> bool {
     let is_reading = gateway.shard.loading.is_reading();
     !entry.has(Flags::LOADING) || is_reading && entry.keys != Keys::None
 }

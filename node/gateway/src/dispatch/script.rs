@@ -3,42 +3,42 @@
 use quoris_engine::{Args, Run};
 use tokio::time::Instant;
 
-use super::chunk::Found;
-use super::run::{Runner, Step, Verdict};
-use super::silence;
-use crate::observe::Ran;
-use crate::registry::Entry;
-use crate::scripts::{AsRead, Call, Said, Started};
-use crate::session::Hold;
+use super::chunk::ParsedCommand;
+use super::run::{Runner, StepResult, RouteDecision};
+use super::apply_reply_mode;
+use crate::observe::ExecutedCommand;
+use crate::registry::CommandEntry;
+use crate::scripts::{ReadOnlyVariant, ScriptCall, ScriptOutput, FirstSlice};
+use crate::session::ParkReason;
 
 impl Runner<'_> {
     /// Runs a read-only script. Parks the connection if the script needs more than one time slice.
     pub(super) fn script(
         &mut self,
-        entry: &Entry,
-        as_read: AsRead,
+        entry: &CommandEntry,
+        as_read: ReadOnlyVariant,
         args: Args<'_>,
         output: &mut Vec<u8>,
-    ) -> Step {
+    ) -> StepResult {
         let db = self.session.db.get();
         let at = self.gateway.read_at(self.session, entry, db, self.now_ms);
-        self.tally.before(entry);
-        let call = Call::new(&args, entry, as_read, at);
-        self.gateway.observed_ahead(self.session, entry, args, db);
+        self.timer.before(entry);
+        let call = ScriptCall::new(&args, entry, as_read, at);
+        self.gateway.monitor_script(self.session, entry, args, db);
         match self.gateway.start_script(self.session, call, Instant::now()) {
-            Started::Ended(Said { reply, result, told, keys }) => {
-                let time = self.tally.after(entry);
+            FirstSlice::Finished(ScriptOutput { reply, result, reply_info: told, keys }) => {
+                let time = self.timer.after(entry);
                 self.gateway.count_script(entry.number, &result, told);
-                self.gateway.remember_script_reads(self.session, &keys);
-                self.gateway.observed(&Ran { session: self.session, entry, args, db, time });
-                let mark = output.len();
+                self.gateway.track_script_reads(self.session, &keys);
+                self.gateway.after_command(&ExecutedCommand { session: self.session, entry, args, db, time });
+                let reply_start = output.len();
                 output.extend_from_slice(&reply);
-                silence(self.session, output, mark);
-                Step::Next
+                apply_reply_mode(self.session, output, reply_start);
+                StepResult::Next
             }
-            Started::GoesOn(later) => {
-                *self.session.later.borrow_mut() = Some(later);
-                Step::Done(Hold::Later)
+            FirstSlice::Yielded(future) => {
+                *self.session.async_command.borrow_mut() = Some(future);
+                StepResult::ParkAfter(ParkReason::AsyncCommand)
             }
         }
     }
@@ -48,28 +48,28 @@ impl Runner<'_> {
     #[cold]
     pub(super) fn while_script_runs(
         &mut self,
-        found: &Found,
-        entry: &Entry,
+        parsed: &ParsedCommand,
+        entry: &CommandEntry,
         args: Args<'_>,
         output: &mut Vec<u8>,
-    ) -> Option<Step> {
+    ) -> Option<StepResult> {
         if self.has_batch {
-            return Some(Step::Stop(Hold::Batch));
+            return Some(StepResult::ParkAndRetry(ParkReason::Batch));
         }
         if let Run::Read(_) | Run::Write(_) = entry.command.run
             && !self.session.is_in_multi()
         {
-            let first = found.prepared.map(|ready| ready.slot);
-            match self.verdict(entry, &args, first, entry.command.writes()) {
-                Verdict::Refuse(error) => return Some(self.refuse(entry, &error, output)),
-                Verdict::Wait(Hold::Leader) => return Some(Step::Stop(Hold::Leader)),
+            let first = parsed.prepared.map(|ready| ready.slot);
+            match self.route_command(entry, &args, first, entry.command.writes()) {
+                RouteDecision::Reject(error) => return Some(self.reject(entry, &error, output)),
+                RouteDecision::Wait(ParkReason::Leader) => return Some(StepResult::ParkAndRetry(ParkReason::Leader)),
                 // No entries are applied while the script runs, so do not wait for the lease.
-                Verdict::Here | Verdict::Wait(_) => {}
+                RouteDecision::Execute | RouteDecision::Wait(_) => {}
             }
         }
         Some(match self.gateway.busy(self.now) {
-            Some(error) => self.refuse(entry, &error, output),
-            None => Step::Stop(Hold::Script),
+            Some(error) => self.reject(entry, &error, output),
+            None => StepResult::ParkAndRetry(ParkReason::Script),
         })
     }
 }

@@ -13,30 +13,30 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quoris_engine::spec::{
-    Arg, Categories, Group, KeyAccess, KeySpec, OptionWords, Spec, block, integer, key, one_of,
+    Arg, Categories, Group, KeyAccess, KeySpec, KeywordOption, Spec, block, integer, key, one_of,
     string, token,
 };
 use quoris_engine::{Args, CommandError, Result};
 use quoris_resp::{Writer, encode_command};
-use quoris_shard::tags::DEPARTED;
+use quoris_shard::tags::MIGRATED_KEYS;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep};
 
-use self::request::Request;
+use self::request::MigrateArgs;
 pub(crate) use self::target::{Dial, Target, dial};
 use crate::gateway::Gateway;
 use crate::registry::{NodeCommand, NodeCx, Outcome};
-use crate::replies;
+use crate::node_error;
 
 pub(crate) const COMMANDS: &[NodeCommand] = &[MIGRATE];
 
-const LOOK: Duration = Duration::from_millis(1);
+const POLL_INTERVAL: Duration = Duration::from_millis(1);
 /// How long to wait for entries to be committed and applied.
-const PATIENCE: Duration = Duration::from_secs(3);
+const COMMIT_TIMEOUT: Duration = Duration::from_secs(3);
 
 const TAKEN: KeyAccess = KeyAccess::TAKE;
 
-const KEYS_OPTION: OptionWords = OptionWords::new("KEYS", 6, &[("AUTH", 1), ("AUTH2", 2)]);
+const KEYS_OPTION: KeywordOption = KeywordOption::new("KEYS", 6, &[("AUTH", 1), ("AUTH2", 2)]);
 
 const ARGS: &[Arg] = &[
     string("host"),
@@ -63,8 +63,8 @@ const MIGRATE: NodeCommand = NodeCommand::new(
     Spec::new("migrate", Group::Generic, "2.6.0", "Moves keys to another server.")
         .args(ARGS)
         .keys([
-            Some(KeySpec::selected(3).access(TAKEN)),
-            Some(KeySpec::all_behind(KEYS_OPTION).access(TAKEN)),
+            Some(KeySpec::single_unless_empty(3).access(TAKEN)),
+            Some(KeySpec::all_after_option(KEYS_OPTION).access(TAKEN)),
             None,
         ])
         .arity(-6)
@@ -77,21 +77,21 @@ const MIGRATE: NodeCommand = NodeCommand::new(
 
 fn migrate(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result<Outcome> {
     if cx.session.in_exec.get() {
-        return Err(replies::NOT_IN_EXEC);
+        return Err(node_error::NOT_IN_EXEC);
     }
     let job = Job {
-        request: Request::parse(&args)?,
+        request: MigrateArgs::parse(&args)?,
         db: cx.session.db.get(),
         gateway: Rc::clone(cx.gateway),
     };
     // Spawn a task, so that transferred keys are deleted even if the client disconnects.
-    let (sender, answer) = oneshot::channel();
+    let (sender, receiver) = oneshot::channel();
     tokio::task::spawn_local(async move {
         let _ = sender.send(job.run().await);
     });
     let (gateway, session) = (Rc::clone(cx.gateway), Rc::clone(cx.session));
-    Ok(Outcome::Later(Box::pin(async move {
-        let status = answer.await.unwrap_or(Err(replies::OUTCOME_UNKNOWN))?;
+    Ok(Outcome::Async(Box::pin(async move {
+        let status = receiver.await.unwrap_or(Err(node_error::OUTCOME_UNKNOWN))?;
         gateway.reply(&session, |reply| reply.simple(status));
         Ok(())
     })))
@@ -99,60 +99,60 @@ fn migrate(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result<Ou
 
 /// One call of `MIGRATE`.
 struct Job {
-    request: Request,
+    request: MigrateArgs,
     db: u16,
     gateway: Rc<Gateway>,
 }
 
 /// A key that the target has accepted, and the digest of its value.
-type Given<'a> = (&'a [u8], u128);
+type Transferred<'a> = (&'a [u8], u128);
 
 impl Job {
     async fn run(self) -> Result<&'static str> {
-        let _held = self.gateway.hold_writes();
-        self.come_to_rest().await?;
+        let _held = self.gateway.pause_writes();
+        self.drain_writes().await?;
         let keys: Vec<&[u8]> = self.request.keys.iter().map(Vec::as_slice).collect();
         let shard = &self.gateway.shard;
         // Like any read, this sees an expiry only once it is committed.
         let is_due = shard.engine.borrow().has_pending_expiry(self.db, shard.now_ms());
-        if is_due && tokio::time::timeout(PATIENCE, shard.commit_time()).await != Ok(true) {
-            return Err(replies::TRY_AGAIN);
+        if is_due && tokio::time::timeout(COMMIT_TIMEOUT, shard.commit_time()).await != Ok(true) {
+            return Err(node_error::TRY_AGAIN);
         }
-        let is_there = |key| shard.engine.borrow().can_depart(self.db, key, 0);
-        if !keys.iter().copied().any(is_there) {
+        let exists = |key| shard.engine.borrow().is_live(self.db, key, 0);
+        if !keys.iter().copied().any(exists) {
             return Ok("NOKEY");
         }
         let mut target = Target::open(&self.gateway.dial, &self.request).await?;
-        let (given, problem) = self.give(&keys, &mut target).await;
-        if !self.request.copies && !given.is_empty() {
-            self.remove(&given).await?;
+        let (transferred, error) = self.transfer(&keys, &mut target).await;
+        if !self.request.copies && !transferred.is_empty() {
+            self.remove(&transferred).await?;
         }
-        problem.map_or(Ok("OK"), Err)
+        error.map_or(Ok("OK"), Err)
     }
 
     /// Waits until all accepted writes are applied, then confirms leadership.
-    async fn come_to_rest(&self) -> Result {
+    async fn drain_writes(&self) -> Result {
         let gateway = &self.gateway;
-        let end = Instant::now() + PATIENCE;
-        while !gateway.turn.borrow().is_empty() || gateway.pending.borrow().len() > 0 {
+        let end = Instant::now() + COMMIT_TIMEOUT;
+        while !gateway.open_batch.borrow().is_empty() || gateway.pending.borrow().len() > 0 {
             if Instant::now() > end {
-                return Err(replies::TRY_AGAIN);
+                return Err(node_error::TRY_AGAIN);
             }
-            sleep(LOOK).await;
+            sleep(POLL_INTERVAL).await;
         }
-        gateway.shard.group().renew_lease().await.map_err(|_| replies::TRY_AGAIN)
+        gateway.shard.group().renew_lease().await.map_err(|_| node_error::TRY_AGAIN)
     }
 
-    fn departing(&self, key: &[u8]) -> Option<quoris_engine::Departing> {
-        self.gateway.shard.engine.borrow().departing(self.db, key, 0)
+    fn departing(&self, key: &[u8]) -> Option<quoris_engine::MigratingKey> {
+        self.gateway.shard.engine.borrow().dump_for_migrate(self.db, key, 0)
     }
 
     /// Sends those of `keys` that exist. Returns the ones that the target accepted, and any error.
-    async fn give<'a>(
+    async fn transfer<'a>(
         &self,
         keys: &[&'a [u8]],
         target: &mut Target,
-    ) -> (Vec<Given<'a>>, Option<CommandError>) {
+    ) -> (Vec<Transferred<'a>>, Option<CommandError>) {
         let mut sent = Vec::new();
         for key in keys {
             let Some(departing) = self.departing(key) else { continue };
@@ -164,40 +164,40 @@ impl Job {
             }
             sent.push((*key, departing.digest));
         }
-        let (mut given, mut problem) = (Vec::new(), None);
+        let (mut transferred, mut problem) = (Vec::new(), None);
         for one in sent {
-            match target.taken().await {
-                Ok(Ok(())) => given.push(one),
-                Ok(Err(refused)) => problem = problem.or(Some(refused)),
-                Err(broken) => return (given, Some(broken)),
+            match target.read_status().await {
+                Ok(Ok(())) => transferred.push(one),
+                Ok(Err(rejection)) => problem = problem.or(Some(rejection)),
+                Err(io_error) => return (transferred, Some(io_error)),
             }
         }
-        (given, problem)
+        (transferred, problem)
     }
 
     /// Deletes the transferred keys and waits until that is applied.
-    async fn remove(&self, given: &[Given<'_>]) -> Result {
+    async fn remove(&self, transferred: &[Transferred<'_>]) -> Result {
         let gateway = &self.gateway;
-        gateway.shard.propose(DEPARTED, payload(self.db, given));
-        let end = Instant::now() + PATIENCE;
-        let is_there = |(key, digest): &Given<'_>| {
+        gateway.shard.propose(MIGRATED_KEYS, payload(self.db, transferred));
+        let end = Instant::now() + COMMIT_TIMEOUT;
+        let exists = |(key, digest): &Transferred<'_>| {
             gateway.shard.engine.borrow().is_unchanged(self.db, key, *digest, 0)
         };
-        while given.iter().any(is_there) {
+        while transferred.iter().any(exists) {
             if !gateway.shard.group().is_leader() || Instant::now() > end {
-                return Err(replies::OUTCOME_UNKNOWN);
+                return Err(node_error::OUTCOME_UNKNOWN);
             }
-            sleep(LOOK).await;
+            sleep(POLL_INTERVAL).await;
         }
         Ok(())
     }
 }
 
-fn payload(db: u16, given: &[Given<'_>]) -> Bytes {
+fn payload(db: u16, transferred: &[Transferred<'_>]) -> Bytes {
     let mut out = Vec::new();
     encode_command(&mut out, [b"SELECT" as &[u8], db.to_string().as_bytes()].into_iter());
     let mut words = vec![b"quoris.departed".to_vec()];
-    for (key, digest) in given {
+    for (key, digest) in transferred {
         words.extend([key.to_vec(), format!("{digest:032x}").into_bytes()]);
     }
     encode_command(&mut out, words.iter().map(Vec::as_slice));

@@ -10,10 +10,10 @@ const KEY_AND_KEYS: CommandError = CommandError::fixed(
 );
 
 /// Used if the client's timeout is zero or negative.
-const TIMEOUT: Duration = Duration::from_secs(1);
+const DEFAULT_TIMEOUT: Duration = Duration::from_secs(1);
 
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Request {
+pub(super) struct MigrateArgs {
     /// `host:port`.
     pub(super) address: String,
     /// The database on the target.
@@ -29,19 +29,19 @@ pub(super) struct Request {
     pub(super) keys: Vec<Vec<u8>>,
 }
 
-impl Request {
+impl MigrateArgs {
     /// # Errors
     /// Returns Redis's errors, checked in the same order.
-    pub(super) fn parse(args: &Args<'_>) -> Result<Request> {
-        let mut request = Request {
+    pub(super) fn parse(args: &Args<'_>) -> Result<MigrateArgs> {
+        let mut request = MigrateArgs {
             address: address(&args[1], &args[2]),
             db: 0,
-            timeout: TIMEOUT,
+            timeout: DEFAULT_TIMEOUT,
             copies: false,
             replaces: false,
             login: Vec::new(),
             // An empty argument is not a key: it is exempt from the ACL and slot checks.
-            keys: args.within(3..4).filter(|key| !key.is_empty()).map(<[u8]>::to_vec).collect(),
+            keys: args.range(3..4).filter(|key| !key.is_empty()).map(<[u8]>::to_vec).collect(),
         };
         let mut at = 6;
         while let Some(word) = args.try_get(at) {
@@ -88,10 +88,10 @@ mod tests {
 
     use super::*;
 
-    fn parse(line: &str) -> Result<Request> {
+    fn parse(line: &str) -> Result<MigrateArgs> {
         let (mut spans, mut words) = (Vec::new(), Vec::new());
         split_words(line.as_bytes(), &mut spans, &mut words).expect("balanced quotes");
-        Request::parse(&Args::new(&words, &spans))
+        MigrateArgs::parse(&Args::new(&words, &spans))
     }
 
     #[test]
@@ -99,7 +99,7 @@ mod tests {
         let line = "MIGRATE ::1 7 \"\" 3 -5 replace AUTH2 me secret COPY KEYS copy keys";
         let request = parse(line).expect("a valid request");
         assert_eq!(request.address, "[::1]:7");
-        assert_eq!((request.db, request.timeout), (3, TIMEOUT));
+        assert_eq!((request.db, request.timeout), (3, DEFAULT_TIMEOUT));
         assert!(request.copies && request.replaces);
         assert_eq!(request.login, [b"me".to_vec(), b"secret".to_vec()]);
         assert_eq!(request.keys, [b"copy".to_vec(), b"keys".to_vec()]);

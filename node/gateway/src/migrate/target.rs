@@ -6,22 +6,22 @@ use std::time::Duration;
 
 use futures::future::LocalBoxFuture;
 use quoris_consensus::Transport;
-use quoris_engine::{CommandError, Departing, Result};
+use quoris_engine::{CommandError, MigratingKey, Result};
 use quoris_resp::{Reply, encode_command};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::time::timeout;
 
-use super::request::Request;
+use super::request::MigrateArgs;
 use crate::connection::Socket;
 
-const NOT_CONNECTED: CommandError =
+const CONNECT_FAILED: CommandError =
     CommandError::fixed("IOERR error or timeout connecting to the client");
-const NOT_SENT: CommandError =
+const WRITE_FAILED: CommandError =
     CommandError::fixed("IOERR error or timeout writing to target instance");
-const NOT_HEARD: CommandError =
+const READ_FAILED: CommandError =
     CommandError::fixed("IOERR error or timeout reading from target instance");
 
-const ANSWER_MAX: usize = 4 << 20;
+const REPLY_BYTES_MAX: usize = 4 << 20;
 
 /// Opens connections to other servers, given `host:port`.
 pub(crate) type Dial = Rc<dyn Fn(String) -> LocalBoxFuture<'static, io::Result<Box<dyn Socket>>>>;
@@ -51,11 +51,11 @@ impl Target {
     ///
     /// # Errors
     /// `IOERR …`, or the server's error reply to `AUTH` or `SELECT`.
-    pub(super) async fn open(dial: &Dial, request: &Request) -> Result<Target> {
-        let Request { address, login, timeout, .. } = request;
+    pub(super) async fn open(dial: &Dial, request: &MigrateArgs) -> Result<Target> {
+        let MigrateArgs { address, login, timeout, .. } = request;
         let mut target = Target::connect(dial, address.clone(), *timeout, login).await?;
         target.send(&[b"SELECT", request.db.to_string().as_bytes()]).await?;
-        target.taken().await??;
+        target.read_status().await??;
         Ok(target)
     }
 
@@ -66,21 +66,21 @@ impl Target {
     pub(crate) async fn connect(
         dial: &Dial,
         address: String,
-        patience: Duration,
+        io_timeout: Duration,
         login: &[Vec<u8>],
     ) -> Result<Target> {
-        let connected = timeout(patience, dial(address)).await;
-        let connected = connected.map_err(|_| NOT_CONNECTED)?;
+        let connected = timeout(io_timeout, dial(address)).await;
+        let connected = connected.map_err(|_| CONNECT_FAILED)?;
         let socket = connected.map_err(|error| match error.kind() {
             // Redis reports a refused connection at its first write.
-            io::ErrorKind::ConnectionRefused => NOT_SENT,
-            _ => NOT_CONNECTED,
+            io::ErrorKind::ConnectionRefused => WRITE_FAILED,
+            _ => CONNECT_FAILED,
         })?;
-        let mut target = Target { socket, timeout: patience, received: Vec::new() };
+        let mut target = Target { socket, timeout: io_timeout, received: Vec::new() };
         if !login.is_empty() {
             let words = std::iter::once(&b"AUTH"[..]).chain(login.iter().map(Vec::as_slice));
             target.send(&words.collect::<Vec<_>>()).await?;
-            target.taken().await??;
+            target.read_status().await??;
         }
         Ok(target)
     }
@@ -89,9 +89,9 @@ impl Target {
     ///
     /// # Errors
     /// `IOERR …`.
-    pub(crate) async fn ask(&mut self, words: &[&[u8]]) -> Result<Reply> {
+    pub(crate) async fn call(&mut self, words: &[&[u8]]) -> Result<Reply> {
         self.send(words).await?;
-        timeout(self.timeout, self.answer()).await.map_err(|_| NOT_HEARD)?
+        timeout(self.timeout, self.read_reply()).await.map_err(|_| READ_FAILED)?
     }
 
     /// Sends one key with its TTL, or 0 for none. Replies are pipelined: read them with
@@ -101,10 +101,10 @@ impl Target {
     /// `IOERR …`.
     pub(super) async fn restore(
         &mut self,
-        request: &Request,
+        request: &MigrateArgs,
         key: &[u8],
         ttl_ms: u64,
-        departing: &Departing,
+        departing: &MigratingKey,
     ) -> Result {
         let ttl = ttl_ms.to_string();
         // A Redis node that is importing the slot accepts only this form.
@@ -119,9 +119,9 @@ impl Target {
     ///
     /// # Errors
     /// The outer error is `IOERR …`; the inner one wraps the server's error reply.
-    pub(super) async fn taken(&mut self) -> Result<Result> {
-        let answer = timeout(self.timeout, self.answer()).await.map_err(|_| NOT_HEARD)??;
-        Ok(match answer.as_error() {
+    pub(super) async fn read_status(&mut self) -> Result<Result> {
+        let reply = timeout(self.timeout, self.read_reply()).await.map_err(|_| READ_FAILED)??;
+        Ok(match reply.as_error() {
             None => Ok(()),
             Some(text) => {
                 Err(CommandError::text(format!("ERR Target instance replied with error: {text}")))
@@ -133,19 +133,19 @@ impl Target {
         let mut bytes = Vec::new();
         encode_command(&mut bytes, words.iter().copied());
         let sent = timeout(self.timeout, self.socket.write_all(&bytes)).await;
-        sent.ok().and_then(io::Result::ok).ok_or(NOT_SENT)
+        sent.ok().and_then(io::Result::ok).ok_or(WRITE_FAILED)
     }
 
-    async fn answer(&mut self) -> Result<Reply> {
+    async fn read_reply(&mut self) -> Result<Reply> {
         loop {
-            if let Some((reply, len)) = Reply::parse(&self.received).map_err(|_| NOT_HEARD)? {
+            if let Some((reply, len)) = Reply::parse(&self.received).map_err(|_| READ_FAILED)? {
                 self.received.drain(..len);
                 return Ok(reply);
             }
             let read = self.socket.read_buf(&mut self.received).await;
-            let is_over = read.map_or(true, |len| len == 0);
-            if is_over || self.received.len() > ANSWER_MAX {
-                return Err(NOT_HEARD);
+            let is_eof = read.map_or(true, |len| len == 0);
+            if is_eof || self.received.len() > REPLY_BYTES_MAX {
+                return Err(READ_FAILED);
             }
         }
     }

@@ -11,16 +11,16 @@ use std::time::Duration;
 use quoris_engine::{Args, Slot};
 use tokio::time::Instant;
 
-use super::slots::SlotUse;
+use super::slots::ResourceUsage;
 use crate::process::CpuUse;
-use crate::registry::Entry;
+use crate::registry::CommandEntry;
 
 /// The table is pruned to at most this many keys when it exceeds twice as many.
-const KEPT: usize = 2000;
+const KEYS_RETAINED: usize = 2000;
 
 /// The options of `HOTKEYS START`.
 #[derive(Clone, Debug)]
-pub struct Wanted {
+pub struct HotKeysOptions {
     /// Rank keys by CPU time.
     pub by_time: bool,
     /// Rank keys by network traffic.
@@ -37,8 +37,8 @@ pub struct Wanted {
 
 /// The state and results of one tracking session.
 #[derive(Debug)]
-pub struct Search {
-    pub wanted: Wanted,
+pub struct HotKeysTracker {
+    pub options: HotKeysOptions,
     /// Start time.
     pub since: Instant,
     /// Start time in Unix milliseconds.
@@ -48,66 +48,66 @@ pub struct Search {
     /// The duration, and the CPU time of the process at the end, once tracking has stopped.
     pub ended: Option<(Duration, CpuUse)>,
     /// Total cost of all commands with keys.
-    pub all: SlotUse,
+    pub all: ResourceUsage,
     /// Total cost of the commands in the selected slots.
-    pub selected: SlotUse,
+    pub selected: ResourceUsage,
     /// Total cost of the sampled commands.
-    pub sampled: SlotUse,
+    pub sampled: ResourceUsage,
     seen: u64,
-    keys: BTreeMap<Box<[u8]>, SlotUse>,
+    keys: BTreeMap<Box<[u8]>, ResourceUsage>,
 }
 
-impl Search {
-    pub fn new(wanted: Wanted, since: Instant, since_ms: u64, cpu: CpuUse) -> Search {
-        let none = SlotUse::default();
+impl HotKeysTracker {
+    pub fn new(options: HotKeysOptions, since: Instant, since_ms: u64, cpu: CpuUse) -> HotKeysTracker {
+        let none = ResourceUsage::default();
         let (all, selected, sampled) = (none, none, none);
         let (ended, seen, keys) = (None, 0, BTreeMap::new());
-        Search { wanted, since, since_ms, cpu, ended, all, selected, sampled, seen, keys }
+        HotKeysTracker { options, since, since_ms, cpu, ended, all, selected, sampled, seen, keys }
     }
 
     /// Returns the most expensive keys by `measure`, with their costs, in descending order.
-    pub fn top(&self, measure: impl Fn(&SlotUse) -> u64) -> Vec<(&[u8], u64)> {
-        let costs = self.keys.iter().map(|(key, spent)| (&**key, measure(spent)));
+    pub fn top(&self, measure: impl Fn(&ResourceUsage) -> u64) -> Vec<(&[u8], u64)> {
+        let costs = self.keys.iter().map(|(key, usage)| (&**key, measure(usage)));
         let mut costs: Vec<_> = costs.filter(|(_, cost)| *cost > 0).collect();
         costs.sort_by_key(|(_, cost)| Reverse(*cost));
-        costs.truncate(self.wanted.count);
+        costs.truncate(self.options.count);
         costs
     }
 
-    fn add(&mut self, keys: &[&[u8]], spent: SlotUse) {
+    fn add(&mut self, keys: &[&[u8]], usage: ResourceUsage) {
         let Some(first) = keys.first() else { return };
-        self.all += spent;
+        self.all += usage;
         let slot = Slot::of_key(first).number();
-        if self.wanted.slots.as_ref().is_some_and(|slots| !slots.contains(&slot)) {
+        if self.options.slots.as_ref().is_some_and(|slots| !slots.contains(&slot)) {
             return;
         }
-        self.selected += spent;
+        self.selected += usage;
         self.seen += 1;
-        if !self.seen.is_multiple_of(self.wanted.ratio) {
+        if !self.seen.is_multiple_of(self.options.ratio) {
             return;
         }
-        self.sampled += spent;
-        let share = spent.divided(keys.len());
+        self.sampled += usage;
+        let share = usage.divided(keys.len());
         for key in keys {
             match self.keys.get_mut(*key) {
                 Some(sum) => *sum += share,
                 None => drop(self.keys.insert((*key).into(), share)),
             }
         }
-        if self.keys.len() > 2 * KEPT {
-            self.forget_cheapest();
+        if self.keys.len() > 2 * KEYS_RETAINED {
+            self.prune();
         }
     }
 
     /// Keeps the keys that are most expensive by CPU time or by traffic.
-    fn forget_cheapest(&mut self) {
-        let bound = |measure: fn(&SlotUse) -> u64| {
+    fn prune(&mut self) {
+        let bound = |measure: fn(&ResourceUsage) -> u64| {
             let mut costs: Vec<u64> = self.keys.values().map(measure).collect();
-            let at = costs.len() - KEPT / 2;
+            let at = costs.len() - KEYS_RETAINED / 2;
             *costs.select_nth_unstable(at).1
         };
-        let (time, traffic) = (bound(SlotUse::nanos), bound(SlotUse::bytes));
-        self.keys.retain(|_, spent| spent.nanos() > time || spent.bytes() > traffic);
+        let (time, traffic) = (bound(ResourceUsage::nanos), bound(ResourceUsage::bytes));
+        self.keys.retain(|_, usage| usage.nanos() > time || usage.bytes() > traffic);
     }
 }
 
@@ -116,7 +116,7 @@ impl Search {
 pub struct HotKeys {
     is_on: Cell<bool>,
     /// `None` before the first `HOTKEYS START` and after `HOTKEYS RESET`.
-    pub search: RefCell<Option<Search>>,
+    pub tracker: RefCell<Option<HotKeysTracker>>,
 }
 
 impl HotKeys {
@@ -125,41 +125,41 @@ impl HotKeys {
     }
 
     /// Starts a session and discards the previous results.
-    pub(super) fn begin(&self, search: Search) {
-        *self.search.borrow_mut() = Some(search);
+    pub(super) fn begin(&self, tracker: HotKeysTracker) {
+        *self.tracker.borrow_mut() = Some(tracker);
         self.is_on.set(true);
     }
 
     /// Stops the session. Returns `false` if none was running.
     pub(super) fn end(&self, now: Instant, cpu: CpuUse) -> bool {
-        if let Some(search) = &mut *self.search.borrow_mut()
+        if let Some(tracker) = &mut *self.tracker.borrow_mut()
             && self.is_on.get()
         {
-            let took = now.saturating_duration_since(search.since);
-            search.ended = Some((search.wanted.duration.unwrap_or(took).min(took), cpu));
+            let elapsed = now.saturating_duration_since(tracker.since);
+            tracker.ended = Some((tracker.options.duration.unwrap_or(elapsed).min(elapsed), cpu));
         }
         self.is_on.replace(false)
     }
 
     /// Whether the running session has reached its duration.
     pub(super) fn is_due(&self, now: Instant) -> bool {
-        let search = self.search.borrow();
+        let tracker = self.tracker.borrow();
         let duration =
-            search.as_ref().and_then(|search| Some((search.since, search.wanted.duration?)));
+            tracker.as_ref().and_then(|tracker| Some((tracker.since, tracker.options.duration?)));
         self.is_on.get() && duration.is_some_and(|(since, duration)| now >= since + duration)
     }
 
     /// Records a command's cost.
     #[cold]
-    pub(super) fn add(&self, entry: &Entry, args: &Args<'_>, spent: SlotUse) {
+    pub(super) fn add(&self, entry: &CommandEntry, args: &Args<'_>, usage: ResourceUsage) {
         let mut words = Vec::new();
         for spec in entry.command.spec.key_specs.iter().flatten() {
             // A malformed command counts as having no keys.
             let _ = spec.find_in(args.len(), |word| args.get(word), &mut words);
         }
         let keys: Vec<&[u8]> = words.iter().map(|word| args.get(*word)).collect();
-        if let Some(search) = &mut *self.search.borrow_mut() {
-            search.add(&keys, spent);
+        if let Some(tracker) = &mut *self.tracker.borrow_mut() {
+            tracker.add(&keys, usage);
         }
     }
 }
@@ -169,8 +169,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn dear_keys_are_kept_among_many_cheap_ones() {
-        let wanted = Wanted {
+    fn hot_keys_survive_pruning() {
+        let options = HotKeysOptions {
             by_time: true,
             by_traffic: true,
             count: 2,
@@ -178,15 +178,15 @@ mod tests {
             ratio: 1,
             slots: None,
         };
-        let spent = |bytes_in| SlotUse { time: Duration::from_micros(1), bytes_in, bytes_out: 0 };
+        let usage = |bytes_in| ResourceUsage { time: Duration::from_micros(1), bytes_in, bytes_out: 0 };
         let cpu = CpuUse::default();
-        let mut search = Search { seen: 0, ..Search::new(wanted, Instant::now(), 0, cpu) };
+        let mut tracker = HotKeysTracker { seen: 0, ..HotKeysTracker::new(options, Instant::now(), 0, cpu) };
         for number in 0..50_000_u32 {
-            search.add(&[&number.to_be_bytes()], spent(1));
-            search.add(&[b"dear", b"too"], spent(10));
+            tracker.add(&[&number.to_be_bytes()], usage(1));
+            tracker.add(&[b"dear", b"too"], usage(10));
         }
-        let top = search.top(SlotUse::bytes);
+        let top = tracker.top(ResourceUsage::bytes);
         assert_eq!(top, [(&b"dear"[..], 250_000), (b"too", 250_000)]);
-        assert!(search.keys.len() <= 2 * KEPT);
+        assert!(tracker.keys.len() <= 2 * KEYS_RETAINED);
     }
 }

@@ -190,7 +190,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_second_has_one_sample_the_longest() {
+    fn keeps_the_longest_sample_per_second() {
         let mut latency = Latency::default();
         for (millis, at_s) in [(5, 100), (9, 100), (7, 100), (3, 101)] {
             latency.add("command", millis, at_s);
@@ -202,7 +202,7 @@ mod tests {
     }
 
     #[test]
-    fn old_samples_make_room() {
+    fn oldest_samples_are_dropped() {
         let mut latency = Latency::default();
         (0..200).for_each(|at_s| latency.add("command", 200 - at_s as u32, at_s));
         let (_, series) = latency.get(b"command").unwrap();
@@ -212,7 +212,7 @@ mod tests {
     }
 
     #[test]
-    fn a_single_sample_is_drawn_as_redis_draws_it() {
+    fn single_sample_graph_matches_redis() {
         let mut latency = Latency::default();
         latency.add("command", 1905, 1000);
         let graph = latency.get(b"command").unwrap().1.graph("command", 1000);
@@ -233,7 +233,7 @@ mod tests {
     }
 
     #[test]
-    fn a_summary_has_the_figures_of_redis() {
+    fn summary_matches_redis() {
         let mut latency = Latency::default();
         for (millis, at_s) in [(10, 100), (20, 103), (30, 106)] {
             latency.add("fast-command", millis, at_s);

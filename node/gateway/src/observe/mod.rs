@@ -25,21 +25,21 @@ use tokio::time::Instant;
 
 use crate::gateway::Gateway;
 use crate::process::{NoProcess, Process};
-use crate::registry::Entry;
-use crate::session::{Ending, Session};
-use hotkeys::{HotKeys, Search};
+use crate::registry::CommandEntry;
+use crate::session::{CloseState, Session};
+use hotkeys::{HotKeys, HotKeysTracker};
 use large::LargeLog;
 use latency::Latency;
 use rate::Rates;
-use slots::{SlotStats, SlotUse};
+use slots::{SlotStats, ResourceUsage};
 use slowlog::CommandLog;
 use traces::Traces;
 
 /// If the slow log threshold is below this, cheap commands are timed individually too.
-const FINE_MICROS: u64 = 1000;
+const FINE_TIMING_THRESHOLD_US: u64 = 1000;
 
 /// The node's instrumentation state.
-pub struct Observe {
+pub struct Instruments {
     /// `SLOWLOG`.
     pub slowlog: RefCell<CommandLog>,
     /// `COMMANDLOG` type `large-request`.
@@ -68,19 +68,19 @@ pub struct Observe {
     monitors: RefCell<Vec<Rc<Session>>>,
     is_monitored: Cell<bool>,
     /// The lower of the slow log and latency monitor thresholds.
-    slow_from: Cell<Duration>,
-    slowlog_from: Cell<Duration>,
-    latency_from: Cell<Duration>,
+    slow_threshold: Cell<Duration>,
+    slowlog_threshold: Cell<Duration>,
+    latency_threshold: Cell<Duration>,
     times_each: Cell<bool>,
     /// Whether command costs are attributed to slots or keys.
-    charges: Cell<bool>,
+    tracks_key_usage: Cell<bool>,
     /// Whether every command must be reported, regardless of its duration.
     wants_all: Cell<bool>,
 }
 
-impl Observe {
+impl Instruments {
     pub(crate) fn new(config: &Config) -> Self {
-        let observe = Observe {
+        let instruments = Instruments {
             slowlog: RefCell::default(),
             large_requests: LargeLog::default(),
             large_replies: LargeLog::default(),
@@ -96,15 +96,15 @@ impl Observe {
             process: RefCell::new(Rc::new(NoProcess)),
             monitors: RefCell::default(),
             is_monitored: Cell::new(false),
-            slow_from: Cell::new(Duration::MAX),
-            slowlog_from: Cell::new(Duration::MAX),
-            latency_from: Cell::new(Duration::MAX),
+            slow_threshold: Cell::new(Duration::MAX),
+            slowlog_threshold: Cell::new(Duration::MAX),
+            latency_threshold: Cell::new(Duration::MAX),
             times_each: Cell::new(false),
-            charges: Cell::new(false),
+            tracks_key_usage: Cell::new(false),
             wants_all: Cell::new(false),
         };
-        observe.configure(config);
-        observe
+        instruments.configure(config);
+        instruments
     }
 
     /// Applies the instrumentation directives.
@@ -115,12 +115,12 @@ impl Observe {
             0 => Duration::MAX,
             millis => Duration::from_millis(millis),
         };
-        self.slowlog_from.set(slowlog);
-        self.latency_from.set(latency);
-        self.slow_from.set(slowlog.min(latency));
+        self.slowlog_threshold.set(slowlog);
+        self.latency_threshold.set(latency);
+        self.slow_threshold.set(slowlog.min(latency));
         self.traces.configure(config.otlp_trace_one_in());
         self.slots.configure(config.cluster_slot_stats_enabled());
-        self.charge_or_not();
+        self.refresh_flags();
         self.slowlog.borrow_mut().set_len_max(config.slowlog_max_len());
         self.large_requests.configure(
             config.commandlog_request_larger_than(),
@@ -133,38 +133,38 @@ impl Observe {
     }
 
     /// Recomputes the flags that the hot path checks.
-    fn charge_or_not(&self) {
-        self.charges.set(self.slots.is_on() || self.hotkeys.is_on());
-        self.wants_all.set(self.charges.get() || self.traces.has_parents());
-        let is_fine = self.slowlog_from.get() < Duration::from_micros(FINE_MICROS);
+    fn refresh_flags(&self) {
+        self.tracks_key_usage.set(self.slots.is_on() || self.hotkeys.is_on());
+        self.wants_all.set(self.tracks_key_usage.get() || self.traces.has_parents());
+        let is_fine = self.slowlog_threshold.get() < Duration::from_micros(FINE_TIMING_THRESHOLD_US);
         self.times_each.set(is_fine || self.wants_all.get());
     }
 
     #[inline]
-    pub(crate) fn charges(&self) -> bool {
-        self.charges.get()
+    pub(crate) fn tracks_key_usage(&self) -> bool {
+        self.tracks_key_usage.get()
     }
 
     /// Attributes a command's cost to its slot and keys.
     #[cold]
-    pub(crate) fn charge(&self, entry: &Entry, args: &Args<'_>, spent: SlotUse) {
+    pub(crate) fn record_key_usage(&self, entry: &CommandEntry, args: &Args<'_>, usage: ResourceUsage) {
         if self.slots.is_on() {
-            self.slots.add(entry, args, spent);
+            self.slots.add(entry, args, usage);
         }
         if self.hotkeys.is_on() {
-            self.hotkeys.add(entry, args, spent);
+            self.hotkeys.add(entry, args, usage);
         }
     }
 
-    pub(crate) fn begin_search(&self, search: Search) {
-        self.hotkeys.begin(search);
-        self.charge_or_not();
+    pub(crate) fn start_hotkeys(&self, tracker: HotKeysTracker) {
+        self.hotkeys.begin(tracker);
+        self.refresh_flags();
     }
 
     /// Stops hot key tracking. Returns `false` if it was not running.
-    pub(crate) fn end_search(&self, now: Instant) -> bool {
+    pub(crate) fn stop_hotkeys(&self, now: Instant) -> bool {
         let was_on = self.hotkeys.end(now, self.process().cpu());
-        self.charge_or_not();
+        self.refresh_flags();
         was_on
     }
 
@@ -180,7 +180,7 @@ impl Observe {
     pub(crate) fn wants(&self, time: Option<Duration>) -> bool {
         self.is_monitored.get()
             || self.wants_all.get()
-            || time.is_some_and(|time| time >= self.slow_from.get())
+            || time.is_some_and(|time| time >= self.slow_threshold.get())
     }
 
     pub fn process(&self) -> Rc<dyn Process> {
@@ -236,9 +236,9 @@ pub(crate) enum Source {
 
 /// A command that has run, as reported to the instrumentation.
 #[derive(Clone, Copy)]
-pub(crate) struct Ran<'a> {
+pub(crate) struct ExecutedCommand<'a> {
     pub(crate) session: &'a Session,
-    pub(crate) entry: &'a Entry,
+    pub(crate) entry: &'a CommandEntry,
     pub(crate) args: Args<'a>,
     /// The selected database.
     pub(crate) db: u16,
@@ -250,122 +250,122 @@ impl Gateway {
     /// Reports an executed command to the instrumentation, client tracking and `keymiss`
     /// notifications.
     #[inline]
-    pub(crate) fn observed(&self, ran: &Ran<'_>) {
-        if self.observe.wants(ran.time) {
-            self.tell_of(ran, Source::Client);
+    pub(crate) fn after_command(&self, executed: &ExecutedCommand<'_>) {
+        if self.instruments.wants(executed.time) {
+            self.record_command(executed, Source::Client);
         }
-        if !self.shard.expiry.is_on.get() && self.tracking.is_on() {
-            self.invalidate_expired(ran);
+        if !self.shard.expiry.is_enabled.get() && self.tracking.is_on() {
+            self.invalidate_expired(executed);
         }
-        if ran.session.is_remembered.get() {
-            self.remember_read(ran);
+        if executed.session.tracks_reads.get() {
+            self.track_read(executed);
         }
         if self.notifications.has_misses() {
-            self.notify_misses(ran);
+            self.notify_misses(executed);
         }
     }
 
     /// Shows a script to monitors before it runs, so that it precedes the commands that it calls.
     #[inline]
-    pub(crate) fn observed_ahead(&self, session: &Session, entry: &Entry, args: Args<'_>, db: u16) {
-        if self.observe.is_monitored.get() && entry.has(Flags::SKIP_MONITOR) {
-            self.show_to_monitors(&Ran { session, entry, args, db, time: None }, Source::Client);
+    pub(crate) fn monitor_script(&self, session: &Session, entry: &CommandEntry, args: Args<'_>, db: u16) {
+        if self.instruments.is_monitored.get() && entry.has(Flags::SKIP_MONITOR) {
+            self.show_to_monitors(&ExecutedCommand { session, entry, args, db, time: None }, Source::Client);
         }
     }
 
     /// Shows `EXEC` to monitors. It bypasses the normal execution path.
-    pub(crate) fn observed_exec(&self, session: &Session, entry: &Entry, args: Args<'_>) {
-        if self.observe.is_monitored.get() {
-            let ran = Ran { session, entry, args, db: session.db.get(), time: None };
-            self.show_to_monitors(&ran, Source::Client);
+    pub(crate) fn monitor_exec(&self, session: &Session, entry: &CommandEntry, args: Args<'_>) {
+        if self.instruments.is_monitored.get() {
+            let executed = ExecutedCommand { session, entry, args, db: session.db.get(), time: None };
+            self.show_to_monitors(&executed, Source::Client);
         }
     }
 
     #[cold]
-    pub(crate) fn tell_of(&self, ran: &Ran<'_>, source: Source) {
-        let observe = &self.observe;
-        let flags = ran.entry.command.spec.flags;
-        if observe.is_monitored.get() && !flags.has(Flags::ADMIN) && !flags.has(Flags::SKIP_MONITOR)
+    pub(crate) fn record_command(&self, executed: &ExecutedCommand<'_>, source: Source) {
+        let instruments = &self.instruments;
+        let flags = executed.entry.command.spec.flags;
+        if instruments.is_monitored.get() && !flags.has(Flags::ADMIN) && !flags.has(Flags::SKIP_MONITOR)
         {
-            self.show_to_monitors(ran, source);
+            self.show_to_monitors(executed, source);
         }
-        if let Some(time) = ran.time {
-            if observe.charges() && source == Source::Client {
-                observe.charge(ran.entry, &ran.args, SlotUse { time, ..SlotUse::default() });
+        if let Some(time) = executed.time {
+            if instruments.tracks_key_usage() && source == Source::Client {
+                instruments.record_key_usage(executed.entry, &executed.args, ResourceUsage { time, ..ResourceUsage::default() });
             }
-            self.note_time(ran, time, source);
-            self.trace(ran, time, source);
+            self.record_duration(executed, time, source);
+            self.trace(executed, time, source);
         }
     }
 
     /// Reports a blocked command that was just served. Monitors already saw it when it blocked.
-    pub(crate) fn observed_serving(&self, ran: &Ran<'_>) {
-        let wait = ran.session.wait.borrow();
-        if let (Some(waiter), Some(time)) = (wait.waiter(), ran.time)
-            && time >= self.observe.slow_from.get()
+    pub(crate) fn after_blocked_command(&self, executed: &ExecutedCommand<'_>) {
+        let wait = executed.session.block_state.borrow();
+        if let (Some(waiter), Some(time)) = (wait.waiter(), executed.time)
+            && time >= self.instruments.slow_threshold.get()
         {
-            waiter.with_asked(|args| self.note_time(&Ran { args, ..*ran }, time, Source::Client));
+            waiter.with_original_args(|args| self.record_duration(&ExecutedCommand { args, ..*executed }, time, Source::Client));
         }
-        if ran.session.is_remembered.get() {
-            self.remember_read(ran);
+        if executed.session.tracks_reads.get() {
+            self.track_read(executed);
         }
     }
 
-    fn note_time(&self, ran: &Ran<'_>, time: Duration, source: Source) {
-        let observe = &self.observe;
-        let flags = ran.entry.command.spec.flags;
-        if time >= observe.slowlog_from.get() && !flags.has(Flags::SKIP_SLOWLOG) {
+    fn record_duration(&self, executed: &ExecutedCommand<'_>, time: Duration, source: Source) {
+        let instruments = &self.instruments;
+        let flags = executed.entry.command.spec.flags;
+        if time >= instruments.slowlog_threshold.get() && !flags.has(Flags::SKIP_SLOWLOG) {
             let now_ms = self.clock.unix_ms();
-            observe.slowlog.borrow_mut().add(ran, source, time.as_micros() as u64, now_ms / 1000);
+            instruments.slowlog.borrow_mut().add(executed, source, time.as_micros() as u64, now_ms / 1000);
         }
-        if time >= observe.latency_from.get() {
+        if time >= instruments.latency_threshold.get() {
             let event = if flags.has(Flags::FAST) { "fast-command" } else { "command" };
-            self.note_latency(event, time);
+            self.record_latency(event, time);
         }
     }
 
     /// Records a `LATENCY` event if it reaches `latency-monitor-threshold`.
-    pub fn note_latency(&self, event: &'static str, time: Duration) {
-        if time >= self.observe.latency_from.get() {
+    pub fn record_latency(&self, event: &'static str, time: Duration) {
+        if time >= self.instruments.latency_threshold.get() {
             let now_s = self.clock.unix_ms() / 1000;
             let millis = u32::try_from(time.as_millis()).unwrap_or(u32::MAX);
-            self.observe.latency.borrow_mut().add(event, millis, now_s);
+            self.instruments.latency.borrow_mut().add(event, millis, now_s);
         }
     }
 
-    fn show_to_monitors(&self, ran: &Ran<'_>, source: Source) {
-        let observe = &self.observe;
-        observe.keep_monitors(|one| one.ending() == Ending::Open);
-        let line = monitor::line(ran, source, self.clock.unix_us());
-        for session in &*observe.monitors.borrow() {
+    fn show_to_monitors(&self, executed: &ExecutedCommand<'_>, source: Source) {
+        let instruments = &self.instruments;
+        instruments.keep_monitors(|one| one.close_state() == CloseState::Open);
+        let line = monitor::line(executed, source, self.clock.unix_us());
+        for session in &*instruments.monitors.borrow() {
             self.reply(session, |reply| reply.simple(&line));
         }
     }
 
     /// Stops hot key tracking if its `DURATION` has elapsed.
-    pub(crate) fn end_search_if_due(&self) {
+    pub(crate) fn stop_hotkeys_if_due(&self) {
         let now = Instant::now();
-        if self.observe.hotkeys.is_due(now) {
-            self.observe.end_search(now);
+        if self.instruments.hotkeys.is_due(now) {
+            self.instruments.stop_hotkeys(now);
         }
     }
 
     /// Periodic work: samples the rates and expires hot key tracking and trace parents.
     pub(crate) fn sample(&self, now: Instant) {
-        self.end_search_if_due();
-        self.forget_parents();
+        self.stop_hotkeys_if_due();
+        self.refresh_has_parents();
         let stats = &self.stats;
         let counts = [
             stats.commands_processed.get(),
             stats.bytes_in.get(),
             stats.bytes_out.get(),
-            stats.turns.get(),
+            stats.event_loop_cycles.get(),
         ];
-        self.observe.rates.borrow_mut().sample(now, counts);
+        self.instruments.rates.borrow_mut().sample(now, counts);
     }
 }
 
-impl Observe {
+impl Instruments {
     /// Returns the current memory usage and updates the peak. `now_ms` is Unix time.
     pub fn memory_now(&self, now_ms: u64) -> crate::process::MemoryUse {
         let memory = self.process.borrow().memory();

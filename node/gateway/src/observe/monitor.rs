@@ -3,19 +3,19 @@
 use std::fmt::Write as _;
 
 use super::redact::redacted;
-use super::{Ran, Source};
+use super::{ExecutedCommand, Source};
 
 /// Formats one line: time, database, client address and arguments. Script calls show `lua` as the
 /// address.
-pub(crate) fn line(ran: &Ran<'_>, source: Source, now_us: u64) -> String {
+pub(crate) fn line(executed: &ExecutedCommand<'_>, source: Source, now_us: u64) -> String {
     let mut line = String::new();
     let (seconds, micros) = (now_us / 1_000_000, now_us % 1_000_000);
-    let _ = write!(line, "{seconds}.{micros:06} [{} ", ran.db);
+    let _ = write!(line, "{seconds}.{micros:06} [{} ", executed.db);
     let _ = match source {
-        Source::Client => write!(line, "{}]", ran.session.peer),
+        Source::Client => write!(line, "{}]", executed.session.peer),
         Source::Script => write!(line, "lua]"),
     };
-    for word in redacted(&ran.args) {
+    for word in redacted(&executed.args) {
         line.push(' ');
         quote(word, &mut line);
     }
@@ -45,7 +45,7 @@ pub fn quote(bytes: &[u8], out: &mut String) {
 #[cfg(test)]
 mod tests {
     #[test]
-    fn bytes_are_shown_as_redis_shows_them() {
+    fn quoting_matches_redis() {
         let mut out = String::new();
         super::quote("x\x01\n\"\\ü\t\x07\x08\r~\x7f".as_bytes(), &mut out);
         assert_eq!(out, r#""x\x01\n\"\\\xc3\xbc\t\a\b\r~\x7f""#);

@@ -7,7 +7,7 @@ use tokio::time::Instant;
 /// Size of the averaging window.
 const SAMPLES: usize = 16;
 /// Minimum time between samples.
-const APART: Duration = Duration::from_millis(100);
+const SAMPLE_INTERVAL: Duration = Duration::from_millis(100);
 
 /// How many [`Counter`]s there are.
 const COUNTERS: usize = 4;
@@ -20,7 +20,7 @@ pub enum Counter {
     BytesIn,
     /// Bytes to clients.
     BytesOut,
-    Turns,
+    EventLoopCycles,
 }
 
 /// The recent per-second rates of each [`Counter`].
@@ -39,7 +39,7 @@ impl Rates {
             return true;
         };
         let passed = now.saturating_duration_since(at);
-        if passed < APART {
+        if passed < SAMPLE_INTERVAL {
             return false;
         }
         let micros = passed.as_micros() as u64;
@@ -64,12 +64,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_steady_rate_is_found() {
+    fn measures_a_steady_rate() {
         let (mut rates, mut now) = (Rates::default(), Instant::now());
         for step in 0..=32_u64 {
             assert!(rates.sample(now, [step * 50, step * 1000, 0, 0]));
             assert!(!rates.sample(now + Duration::from_millis(99), [9, 9, 9, 9]));
-            now += APART;
+            now += SAMPLE_INTERVAL;
         }
         assert_eq!(rates.per_second(Counter::Commands), 500);
         assert_eq!(rates.per_second(Counter::BytesIn), 10_000);
@@ -77,10 +77,10 @@ mod tests {
     }
 
     #[test]
-    fn a_counter_that_was_reset_has_not_grown() {
+    fn counter_reset_yields_zero_rate() {
         let (mut rates, now) = (Rates::default(), Instant::now());
         rates.sample(now, [1000, 0, 0, 0]);
-        rates.sample(now + APART, [0, 0, 0, 0]);
+        rates.sample(now + SAMPLE_INTERVAL, [0, 0, 0, 0]);
         assert_eq!(rates.per_second(Counter::Commands), 0);
     }
 }

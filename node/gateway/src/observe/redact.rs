@@ -54,7 +54,7 @@ mod tests {
     use super::secrets;
 
     #[test]
-    fn passwords_are_secrets() {
+    fn finds_password_arguments() {
         let table: &[(&str, &[usize])] = &[
             ("AUTH secret", &[1]),
             ("auth default secret", &[1, 2]),

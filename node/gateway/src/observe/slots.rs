@@ -10,11 +10,11 @@ use std::time::Duration;
 use quoris_engine::{Args, SLOT_COUNT, Slot};
 
 use crate::dispatch::slot_of;
-use crate::registry::Entry;
+use crate::registry::CommandEntry;
 
 /// Resource usage attributed to a slot or key.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct SlotUse {
+pub struct ResourceUsage {
     /// Command execution time.
     pub time: Duration,
     /// Request bytes.
@@ -23,7 +23,7 @@ pub struct SlotUse {
     pub bytes_out: u64,
 }
 
-impl SlotUse {
+impl ResourceUsage {
     /// The time in nanoseconds.
     pub fn nanos(&self) -> u64 {
         self.time.as_nanos() as u64
@@ -41,9 +41,9 @@ impl SlotUse {
 
     /// Returns one of `among` equal shares.
     #[must_use]
-    pub fn divided(self, among: usize) -> SlotUse {
+    pub fn divided(self, among: usize) -> ResourceUsage {
         let share = among as u64;
-        SlotUse {
+        ResourceUsage {
             time: self.time / among as u32,
             bytes_in: self.bytes_in / share,
             bytes_out: self.bytes_out / share,
@@ -51,7 +51,7 @@ impl SlotUse {
     }
 }
 
-impl AddAssign for SlotUse {
+impl AddAssign for ResourceUsage {
     fn add_assign(&mut self, more: Self) {
         self.time += more.time;
         self.bytes_in += more.bytes_in;
@@ -64,7 +64,7 @@ impl AddAssign for SlotUse {
 pub struct SlotStats {
     is_on: Cell<bool>,
     /// Indexed by slot; empty while disabled.
-    uses: RefCell<Vec<SlotUse>>,
+    uses: RefCell<Vec<ResourceUsage>>,
 }
 
 impl SlotStats {
@@ -72,7 +72,7 @@ impl SlotStats {
     pub(super) fn configure(&self, is_on: bool) {
         if self.is_on.replace(is_on) != is_on {
             let len = if is_on { SLOT_COUNT } else { 0 };
-            *self.uses.borrow_mut() = vec![SlotUse::default(); len];
+            *self.uses.borrow_mut() = vec![ResourceUsage::default(); len];
         }
     }
 
@@ -82,21 +82,21 @@ impl SlotStats {
     }
 
     /// Returns the usage of one slot.
-    pub fn of(&self, slot: Slot) -> SlotUse {
+    pub fn of(&self, slot: Slot) -> ResourceUsage {
         self.uses.borrow().get(slot.index()).copied().unwrap_or_default()
     }
 
     /// `CONFIG RESETSTAT`.
     pub fn reset(&self) {
-        self.uses.borrow_mut().fill(SlotUse::default());
+        self.uses.borrow_mut().fill(ResourceUsage::default());
     }
 
     /// Attributes a command's cost to the slot of its first key, if it has one.
-    pub(super) fn add(&self, entry: &Entry, args: &Args<'_>, spent: SlotUse) {
+    pub(super) fn add(&self, entry: &CommandEntry, args: &Args<'_>, usage: ResourceUsage) {
         if let Ok(Some(slot)) = slot_of(entry, args, None, true)
             && let Some(account) = self.uses.borrow_mut().get_mut(slot.index())
         {
-            *account += spent;
+            *account += usage;
         }
     }
 }

@@ -3,12 +3,12 @@
 use std::collections::VecDeque;
 
 use super::redact::redacted;
-use super::{Ran, Source};
+use super::{ExecutedCommand, Source};
 
 /// Arguments kept per command.
-const WORDS_MAX: usize = 32;
+const ARGS_MAX: usize = 32;
 /// Bytes kept per argument.
-const WORD_BYTES_MAX: usize = 128;
+const ARG_BYTES_MAX: usize = 128;
 
 /// One entry of a [`CommandLog`].
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -20,7 +20,7 @@ pub struct LoggedCommand {
     /// Duration in microseconds or size in bytes, depending on the log.
     pub amount: u64,
     /// The arguments, redacted and truncated.
-    pub words: Vec<Vec<u8>>,
+    pub args: Vec<Vec<u8>>,
     /// The client's address.
     pub peer: String,
     /// The client's name.
@@ -36,17 +36,17 @@ pub struct CommandLog {
 }
 
 impl CommandLog {
-    pub(crate) fn add(&mut self, ran: &Ran<'_>, source: Source, amount: u64, at_s: u64) {
+    pub(crate) fn add(&mut self, executed: &ExecutedCommand<'_>, source: Source, amount: u64, at_s: u64) {
         let is_script = source == Source::Script;
         let entry = LoggedCommand {
             id: self.next_id,
             at_s,
             amount,
-            words: shortened(&redacted(&ran.args)),
+            args: truncate_args(&redacted(&executed.args)),
             // As in Redis, script calls have no client. The enclosing script is slower and is
             // logged with one.
-            peer: if is_script { String::new() } else { ran.session.peer.to_string() },
-            name: if is_script { Vec::new() } else { ran.session.name.borrow().clone() },
+            peer: if is_script { String::new() } else { executed.session.peer.to_string() },
+            name: if is_script { Vec::new() } else { executed.session.name.borrow().clone() },
         };
         self.next_id += 1;
         self.entries.push_front(entry);
@@ -78,22 +78,22 @@ impl CommandLog {
     }
 }
 
-fn shortened(words: &[&[u8]]) -> Vec<Vec<u8>> {
-    let all = words.len() <= WORDS_MAX;
-    let kept = if all { words.len() } else { WORDS_MAX - 1 };
-    let mut short: Vec<Vec<u8>> = words[..kept].iter().map(|word| shortened_word(word)).collect();
+fn truncate_args(args: &[&[u8]]) -> Vec<Vec<u8>> {
+    let all = args.len() <= ARGS_MAX;
+    let kept = if all { args.len() } else { ARGS_MAX - 1 };
+    let mut short: Vec<Vec<u8>> = args[..kept].iter().map(|arg| truncate_arg(arg)).collect();
     if !all {
-        short.push(format!("... ({} more arguments)", words.len() - kept).into_bytes());
+        short.push(format!("... ({} more arguments)", args.len() - kept).into_bytes());
     }
     short
 }
 
-fn shortened_word(word: &[u8]) -> Vec<u8> {
-    if word.len() <= WORD_BYTES_MAX {
-        return word.to_vec();
+fn truncate_arg(arg: &[u8]) -> Vec<u8> {
+    if arg.len() <= ARG_BYTES_MAX {
+        return arg.to_vec();
     }
-    let more = format!("... ({} more bytes)", word.len() - WORD_BYTES_MAX);
-    [&word[..WORD_BYTES_MAX], more.as_bytes()].concat()
+    let more = format!("... ({} more bytes)", arg.len() - ARG_BYTES_MAX);
+    [&arg[..ARG_BYTES_MAX], more.as_bytes()].concat()
 }
 
 #[cfg(test)]
@@ -101,21 +101,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn at_most_thirty_two_words_are_kept() {
-        let words: Vec<&[u8]> = vec![b"w"; 32];
-        assert_eq!(shortened(&words).len(), 32);
-        assert_eq!(shortened(&words)[31], b"w");
-        let words: Vec<&[u8]> = vec![b"w"; 40];
-        let short = shortened(&words);
+    fn at_most_32_arguments_are_kept() {
+        let args: Vec<&[u8]> = vec![b"w"; 32];
+        assert_eq!(truncate_args(&args).len(), 32);
+        assert_eq!(truncate_args(&args)[31], b"w");
+        let args: Vec<&[u8]> = vec![b"w"; 40];
+        let short = truncate_args(&args);
         assert_eq!(short.len(), 32);
         assert_eq!(short[30], b"w");
         assert_eq!(short[31], b"... (9 more arguments)");
     }
 
     #[test]
-    fn at_most_128_bytes_of_a_word_are_kept() {
-        assert_eq!(shortened_word(&[b'x'; 128]), [b'x'; 128]);
-        let short = shortened_word(&[b'x'; 131]);
+    fn at_most_128_bytes_per_argument_are_kept() {
+        assert_eq!(truncate_arg(&[b'x'; 128]), [b'x'; 128]);
+        let short = truncate_arg(&[b'x'; 131]);
         assert_eq!(&short[128..], b"... (3 more bytes)");
     }
 }

@@ -19,18 +19,18 @@
 use std::cell::Cell;
 use std::time::Duration;
 
-use quoris_consensus::{LogPosition, Station};
+use quoris_consensus::{LogPosition, Stage};
 use tokio::time::Instant;
 
-use super::{Ran, Source};
+use super::{ExecutedCommand, Source};
 use crate::gateway::Gateway;
 use crate::metrics::host_and_port;
-use crate::registry::Entry;
+use crate::registry::CommandEntry;
 use crate::session::Session;
-use crate::turn::{Batch, Item, Kind};
+use crate::batch::{Batch, Item, ItemKind};
 
 /// Minimum time between traces of slow commands, since a slow disk makes every command slow.
-const SLOW_REST: Duration = Duration::from_millis(100);
+const SLOW_TRACE_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The client's span that its commands are children of.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -56,12 +56,12 @@ pub struct Trace {
     pub entry: Option<(u64, usize)>,
     /// Start and end.
     pub time_ns: (u64, u64),
-    pub steps: Vec<Step>,
+    pub steps: Vec<TraceStep>,
 }
 
 /// One stage of a traced command.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Step {
+pub struct TraceStep {
     pub name: &'static str,
     /// The follower's address, for a replication stage.
     pub peer: Option<String>,
@@ -75,14 +75,14 @@ pub struct Traces {
     is_on: Cell<bool>,
     one_in: Cell<u64>,
     /// Number of writes to skip before the next sample.
-    left: Cell<u64>,
+    until_next_sample: Cell<u64>,
     /// At least one client may have set a trace parent.
     has_parents: Cell<bool>,
     /// When the first command of the open batch was read.
     begun: Cell<Option<Instant>>,
     /// A batch is being applied. Its commands are traced as a batch, not individually.
     is_applying: Cell<bool>,
-    rests_until: Cell<Option<Instant>>,
+    next_slow_trace_at: Cell<Option<Instant>>,
 }
 
 /// When a batch received its first command, and when it was proposed.
@@ -92,7 +92,7 @@ impl Traces {
     /// `otlp-trace-one-in`.
     pub(super) fn configure(&self, one_in: u64) {
         self.one_in.set(one_in);
-        self.left.set(one_in.saturating_sub(1));
+        self.until_next_sample.set(one_in.saturating_sub(1));
     }
 
     /// Whether tracing is on and a client may have set a trace parent.
@@ -118,21 +118,21 @@ impl Traces {
     }
 
     /// Returns which of the next `count` commands is sampled, if any.
-    fn draw(&self, count: usize) -> Option<usize> {
-        let (one_in, left, count) = (self.one_in.get(), self.left.get(), count as u64);
+    fn sample(&self, count: usize) -> Option<usize> {
+        let (one_in, left, count) = (self.one_in.get(), self.until_next_sample.get(), count as u64);
         if one_in == 0 || count <= left {
-            self.left.set(left.saturating_sub(count));
+            self.until_next_sample.set(left.saturating_sub(count));
             return None;
         }
-        self.left.set((one_in - 1).saturating_sub(count - left - 1));
+        self.until_next_sample.set((one_in - 1).saturating_sub(count - left - 1));
         Some(left as usize)
     }
 
     /// Rate limit for traces of slow commands.
-    fn may_tell(&self, now: Instant) -> bool {
-        let may = self.rests_until.get().is_none_or(|end| now >= end);
+    fn may_trace_slow(&self, now: Instant) -> bool {
+        let may = self.next_slow_trace_at.get().is_none_or(|end| now >= end);
         if may {
-            self.rests_until.set(Some(now + SLOW_REST));
+            self.next_slow_trace_at.set(Some(now + SLOW_TRACE_INTERVAL));
         }
         may
     }
@@ -141,29 +141,29 @@ impl Traces {
 impl Gateway {
     /// Enables tracing if the process has a trace exporter.
     pub fn trace_if_wanted(&self) {
-        let is_wanted = self.observe.process().takes_traces();
-        self.observe.traces.is_on.set(is_wanted);
-        if is_wanted && let Some(group) = self.shard.joined() {
-            group.way().watch();
+        let is_wanted = self.instruments.process().exports_traces();
+        self.instruments.traces.is_on.set(is_wanted);
+        if is_wanted && let Some(group) = self.shard.try_group() {
+            group.timeline().enable();
         }
     }
 
     /// `CLIENT SETINFO TRACEPARENT`.
     pub(crate) fn trace_for(&self, session: &Session, parent: Option<Parent>) {
         session.parent.set(parent);
-        if parent.is_some() && self.observe.traces.is_on.get() {
-            self.observe.traces.has_parents.set(true);
-            self.observe.charge_or_not();
+        if parent.is_some() && self.instruments.traces.is_on.get() {
+            self.instruments.traces.has_parents.set(true);
+            self.instruments.refresh_flags();
         }
     }
 
     /// Clears `has_parents` once no client has a trace parent.
-    pub(super) fn forget_parents(&self) {
-        let traces = &self.observe.traces;
+    pub(super) fn refresh_has_parents(&self) {
+        let traces = &self.instruments.traces;
         if traces.has_parents.get() {
             let sessions = self.sessions.list();
             traces.has_parents.set(sessions.iter().any(|session| session.parent.get().is_some()));
-            self.observe.charge_or_not();
+            self.instruments.refresh_flags();
         }
     }
 
@@ -176,45 +176,45 @@ impl Gateway {
         run: impl FnOnce() -> T,
     ) -> T {
         let Some(times) = batch.times else { return run() };
-        let traces = &self.observe.traces;
+        let traces = &self.instruments.traces;
         let begun = Instant::now();
         traces.is_applying.set(true);
         let result = run();
         traces.is_applying.set(false);
         let now = Instant::now();
-        let drawn = traces.draw(batch.items.len());
-        let is_slow = now - times.0 >= self.observe.slowlog_from.get();
-        if drawn.is_some() || is_slow || traces.has_parents.get() {
-            self.tell_of_batch(batch, drawn, is_slow, (times, begun, now), position.index);
+        let sampled = traces.sample(batch.items.len());
+        let is_slow = now - times.0 >= self.instruments.slowlog_threshold.get();
+        if sampled.is_some() || is_slow || traces.has_parents.get() {
+            self.trace_batch(batch, sampled, is_slow, (times, begun, now), position.index);
         }
         result
     }
 
     #[cold]
-    fn tell_of_batch(
+    fn trace_batch(
         &self,
         batch: &Batch,
-        drawn: Option<usize>,
+        sampled: Option<usize>,
         is_slow: bool,
         (times, begun, now): (Times, Instant, Instant),
         index: u64,
     ) {
         let mut chosen: Vec<(&Item, Option<Parent>)> = Vec::new();
         let mut first = 0;
-        for share in &batch.shares {
-            let items = &batch.items[first..share.end as usize];
-            first = share.end as usize;
-            let parent = share.session.parent.get();
+        for range in &batch.client_ranges {
+            let items = &batch.items[first..range.end as usize];
+            first = range.end as usize;
+            let parent = range.session.parent.get();
             if parent.is_some() {
                 chosen.extend(items.iter().map(|item| (item, parent)));
             }
         }
-        let others = drawn.or_else(|| {
-            (is_slow && chosen.is_empty() && self.observe.traces.may_tell(now)).then_some(0)
+        let others = sampled.or_else(|| {
+            (is_slow && chosen.is_empty() && self.instruments.traces.may_trace_slow(now)).then_some(0)
         });
         chosen.extend(others.map(|at| (&batch.items[at], None)));
         // A precomputed reply has no command to trace.
-        chosen.retain(|(item, _)| item.kind != Kind::Said);
+        chosen.retain(|(item, _)| item.kind != ItemKind::ReadyReply);
         if chosen.is_empty() {
             return;
         }
@@ -225,7 +225,7 @@ impl Gateway {
             trace.db = item.db;
             trace.entry = Some((index, batch.items.len()));
             trace.steps.clone_from(&steps);
-            self.observe.process().take_trace(trace);
+            self.instruments.process().export_trace(trace);
         }
     }
 
@@ -235,17 +235,17 @@ impl Gateway {
         (first, proposed): Times,
         applied: (Instant, Instant),
         index: u64,
-    ) -> Vec<Step> {
+    ) -> Vec<TraceStep> {
         let clock = (Instant::now(), self.clock.unix_us());
-        let step = |name, peer, (from, to)| Step { name, peer, time_ns: span(clock, from, to) };
-        let stations = self.shard.joined().map(|group| group.way().of(index, proposed));
-        let stations = stations.unwrap_or_default();
-        let written = stations.get(&Station::Written).copied().unwrap_or(proposed);
+        let step = |name, peer, (from, to)| TraceStep { name, peer, time_ns: span(clock, from, to) };
+        let stages = self.shard.try_group().map(|group| group.timeline().stages_of(index, proposed));
+        let stages = stages.unwrap_or_default();
+        let written = stages.get(&Stage::Written).copied().unwrap_or(proposed);
         let mut steps = vec![step("gather", None, (first, proposed))];
-        steps.extend(stations.into_iter().map(|(station, at)| match station {
-            Station::Written => step("write", None, (proposed, at)),
-            Station::Durable => step("sync", None, (written, at)),
-            Station::Followed(node) => step("follow", self.address_of(node), (written, at)),
+        steps.extend(stages.into_iter().map(|(stage, at)| match stage {
+            Stage::Written => step("write", None, (proposed, at)),
+            Stage::Durable => step("sync", None, (written, at)),
+            Stage::Replicated(node) => step("follow", self.address_of(node), (written, at)),
         }));
         steps.push(step("apply", None, applied));
         steps
@@ -258,21 +258,21 @@ impl Gateway {
     }
 
     /// Traces a command that did not go through the log, if it is slow or has a parent.
-    pub(super) fn trace(&self, ran: &Ran<'_>, time: Duration, source: Source) {
-        let traces = &self.observe.traces;
+    pub(super) fn trace(&self, executed: &ExecutedCommand<'_>, time: Duration, source: Source) {
+        let traces = &self.instruments.traces;
         if !traces.is_on.get() || traces.is_applying.get() || source != Source::Client {
             return;
         }
-        let (now, parent) = (Instant::now(), ran.session.parent.get());
-        let is_slow = time >= self.observe.slowlog_from.get();
-        if parent.is_some() || is_slow && traces.may_tell(now) {
+        let (now, parent) = (Instant::now(), executed.session.parent.get());
+        let is_slow = time >= self.instruments.slowlog_threshold.get();
+        if parent.is_some() || is_slow && traces.may_trace_slow(now) {
             let began = now.checked_sub(time).unwrap_or(now);
-            let trace = self.trace_of(ran.entry, (began, now), parent);
-            self.observe.process().take_trace(Trace { db: ran.db, ..trace });
+            let trace = self.trace_of(executed.entry, (began, now), parent);
+            self.instruments.process().export_trace(Trace { db: executed.db, ..trace });
         }
     }
 
-    fn trace_of(&self, entry: &Entry, time: (Instant, Instant), parent: Option<Parent>) -> Trace {
+    fn trace_of(&self, entry: &CommandEntry, time: (Instant, Instant), parent: Option<Parent>) -> Trace {
         let clock = (Instant::now(), self.clock.unix_us());
         Trace {
             parent,
@@ -306,13 +306,13 @@ impl Parent {
         let ([version], [flags]) = (bytes(version)?, bytes(flags)?);
         let parent = Parent { trace: bytes(trace)?, span: bytes(span)? };
         let is_longer = parts.len() > 4;
-        if version == 0xff || version == 0 && is_longer || parent.is_nobody() {
+        if version == 0xff || version == 0 && is_longer || parent.has_zero_id() {
             return Err(());
         }
         Ok((flags & 1 == 1).then_some(parent))
     }
 
-    fn is_nobody(&self) -> bool {
+    fn has_zero_id(&self) -> bool {
         self.trace == [0; 16] || self.span == [0; 8]
     }
 }
@@ -339,26 +339,26 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_in_so_many_is_drawn_however_they_come() {
+    fn samples_one_in_n_across_batches() {
         for batches in [&[1; 30][..], &[7, 3, 12, 8], &[30]] {
             let traces = Traces::default();
             traces.configure(10);
             let mut first = 0;
-            let mut drawn = Vec::new();
+            let mut sampled = Vec::new();
             for count in batches {
-                drawn.extend(traces.draw(*count).map(|at| first + at));
+                sampled.extend(traces.sample(*count).map(|at| first + at));
                 first += count;
             }
             // At most one command per batch is sampled.
             let expected: &[usize] = if batches.len() == 1 { &[9] } else { &[9, 19, 29] };
-            assert_eq!(drawn, expected, "{batches:?}");
+            assert_eq!(sampled, expected, "{batches:?}");
         }
         let traces = Traces::default();
-        assert_eq!(traces.draw(1000), None);
+        assert_eq!(traces.sample(1000), None);
     }
 
     #[test]
-    fn a_traceparent_is_read_as_w3c_has_it() {
+    fn parses_w3c_traceparent() {
         let read = |text: &str| Parent::parse(text.as_bytes());
         let (trace, span) = ("4bf92f3577b34da6a3ce929d0e0e4736", "00f067aa0ba902b7");
         let parent = read(&format!("00-{trace}-{span}-01")).expect("it is valid").expect("sampled");

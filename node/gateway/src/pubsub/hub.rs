@@ -5,34 +5,34 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use quoris_cluster::Route;
-use quoris_engine::access::Rights;
+use quoris_engine::acl::Permissions;
 use quoris_resp::Writer;
 
 use super::interest::Interest;
-use super::{Change, Kind, Message, Own, fits};
+use super::{Confirmation, Kind, Message, Publisher, pattern_matches};
 use crate::gateway::Gateway;
-use crate::session::{Ending, Session};
+use crate::session::{CloseState, Session};
 
 /// All subscriptions of a node's clients.
 #[derive(Default)]
 pub(crate) struct Hub {
-    tables: [RefCell<BTreeMap<Rc<[u8]>, Place>>; 3],
+    tables: [RefCell<BTreeMap<Rc<[u8]>, Subscribers>>; 3],
     pub(super) interest: Interest,
 }
 
 /// The subscribers of one channel or pattern.
 #[derive(Default)]
-pub(super) struct Place {
+pub(super) struct Subscribers {
     /// Sequence number of the interest update that announced it to other nodes.
     pub(super) number: u64,
     /// Number of subscriptions awaiting confirmation.
-    coming: u32,
+    pending: u32,
     clients: BTreeMap<u64, Rc<Session>>,
 }
 
-impl Place {
+impl Subscribers {
     fn is_empty(&self) -> bool {
-        self.clients.is_empty() && self.coming == 0
+        self.clients.is_empty() && self.pending == 0
     }
 }
 
@@ -46,8 +46,8 @@ pub(crate) struct Announcement {
 
 impl Announcement {
     /// Waits until all nodes with a stream to this one have acknowledged it, or the timeout.
-    pub(crate) async fn settled(&self) {
-        self.gateway.pubsub.interest.settled(self.number).await;
+    pub(crate) async fn acknowledged(&self) {
+        self.gateway.pubsub.interest.wait_for_acks(self.number).await;
     }
 
     pub(crate) fn names(&self) -> &[Rc<[u8]>] {
@@ -63,12 +63,12 @@ impl Drop for Announcement {
 
 impl Hub {
     /// Whether `permissions` allow all of the client's subscriptions.
-    pub(crate) fn may_stay(session: &Session, rights: &Rights) -> bool {
+    pub(crate) fn allows_subscriptions(session: &Session, permissions: &Permissions) -> bool {
         let subscriptions = session.subscriptions.borrow();
         let Some(own) = &*subscriptions else { return true };
         [Kind::Channel, Kind::Pattern, Kind::Shard].into_iter().all(|kind| {
             let is_pattern = kind == Kind::Pattern;
-            own.names(kind).iter().all(|name| rights.allow_channel(name, is_pattern))
+            own.names(kind).iter().all(|name| permissions.allow_channel(name, is_pattern))
         })
     }
 
@@ -80,64 +80,64 @@ impl Hub {
         kind: Kind,
         names: &[Rc<[u8]>],
     ) -> Option<Announcement> {
-        if self.interest.is_alone() {
+        if self.interest.has_no_peers() {
             return None;
         }
         let mut table = self.tables[kind as usize].borrow_mut();
         let is_new = |name: &&Rc<[u8]>| !table.contains_key(*name);
-        let fresh: Vec<Rc<[u8]>> = names.iter().filter(is_new).cloned().collect();
+        let new_names: Vec<Rc<[u8]>> = names.iter().filter(is_new).cloned().collect();
         let known = names.iter().filter_map(|name| table.get(name));
-        let mut number = known.map(|place| place.number).max().unwrap_or(0);
-        if fresh.is_empty() && self.interest.is_settled(number) {
+        let mut number = known.map(|subscribers| subscribers.number).max().unwrap_or(0);
+        if new_names.is_empty() && self.interest.is_acknowledged(number) {
             return None;
         }
-        let told = self.interest.tell(kind, &fresh, true);
+        let announced = self.interest.broadcast(kind, &new_names, true);
         for name in names {
-            let place = table.entry(Rc::clone(name)).or_default();
-            place.number = if place.number == 0 { told } else { place.number };
-            number = number.max(place.number);
-            place.coming += 1;
+            let subscribers = table.entry(Rc::clone(name)).or_default();
+            subscribers.number = if subscribers.number == 0 { announced } else { subscribers.number };
+            number = number.max(subscribers.number);
+            subscribers.pending += 1;
         }
         Some(Announcement { gateway: Rc::clone(gateway), kind, names: names.to_vec(), number })
     }
 
     /// Sets whether the other nodes forward every cluster-wide message, regardless of local
     /// subscribers.
-    pub(crate) fn hear_all(&self, is_on: bool) {
+    pub(crate) fn set_receive_all(&self, is_on: bool) {
         let all: [Rc<[u8]>; 1] = [Rc::from(&b"*"[..])];
         if !is_on {
             return self.withdraw(Kind::Pattern, &all);
         }
-        let number = self.interest.tell(Kind::Pattern, &all, true);
+        let number = self.interest.broadcast(Kind::Pattern, &all, true);
         let mut table = self.tables[Kind::Pattern as usize].borrow_mut();
         let [name] = all;
-        let place = table.entry(name).or_default();
-        (place.number, place.coming) = (number, place.coming + 1);
+        let subscribers = table.entry(name).or_default();
+        (subscribers.number, subscribers.pending) = (number, subscribers.pending + 1);
     }
 
     fn withdraw(&self, kind: Kind, names: &[Rc<[u8]>]) {
-        let mut gone = Vec::new();
+        let mut removed = Vec::new();
         let mut table = self.tables[kind as usize].borrow_mut();
         for name in names {
-            let Some(place) = table.get_mut(name) else { continue };
-            place.coming -= 1;
-            if place.is_empty() {
+            let Some(subscribers) = table.get_mut(name) else { continue };
+            subscribers.pending -= 1;
+            if subscribers.is_empty() {
                 table.remove(name);
-                gone.push(Rc::clone(name));
+                removed.push(Rc::clone(name));
             }
         }
-        self.interest.tell(kind, &gone, false);
+        self.interest.broadcast(kind, &removed, false);
     }
 
     /// Subscribes a client and writes a confirmation for each name.
-    pub(crate) fn enter(
+    pub(crate) fn subscribe(
         &self,
         session: &Rc<Session>,
         kind: Kind,
         names: &[Rc<[u8]>],
         reply: &mut Writer<'_>,
     ) {
-        if session.ending() == Ending::Now {
+        if session.close_state() == CloseState::Now {
             // A transaction can run after its client has disconnected, and nothing would
             // unsubscribe it.
             return;
@@ -145,38 +145,38 @@ impl Hub {
         let mut subscriptions = session.subscriptions.borrow_mut();
         let own = subscriptions.get_or_insert_default();
         let mut table = self.tables[kind as usize].borrow_mut();
-        let mut fresh = Vec::new();
+        let mut new_names = Vec::new();
         for name in names {
             // All subscribers share one copy of the name.
             let known = table.get_key_value(name).map(|(known, _)| Rc::clone(known));
             let name = known.unwrap_or_else(|| {
-                fresh.push(Rc::clone(name));
-                table.insert(Rc::clone(name), Place::default());
+                new_names.push(Rc::clone(name));
+                table.insert(Rc::clone(name), Subscribers::default());
                 Rc::clone(name)
             });
             if own.add(kind, &name) {
-                let place = table.get_mut(&name).expect("inserted if missing");
-                place.clients.insert(session.id, Rc::clone(session));
+                let subscribers = table.get_mut(&name).expect("inserted if missing");
+                subscribers.clients.insert(session.id, Rc::clone(session));
             }
-            Change { kind, begins: true }.write(Some(&name), own.count(kind), reply);
+            Confirmation { kind, is_subscribe: true }.write(Some(&name), own.count(kind), reply);
         }
         session.is_subscriber.set(true);
-        let number = self.interest.tell(kind, &fresh, true);
-        for name in fresh {
+        let number = self.interest.broadcast(kind, &new_names, true);
+        for name in new_names {
             table.get_mut(&name).expect("inserted above").number = number;
         }
     }
 
     /// Unsubscribes a client from `names`, or from everything of this kind, and confirms each. A
     /// client without subscriptions gets one confirmation with a null name.
-    pub(crate) fn leave(
+    pub(crate) fn unsubscribe(
         &self,
         session: &Session,
         kind: Kind,
         names: Option<&[&[u8]]>,
         reply: &mut Writer<'_>,
     ) {
-        let end = Change { kind, begins: false };
+        let end = Confirmation { kind, is_subscribe: false };
         let all: Vec<Rc<[u8]>> = match (names, &*session.subscriptions.borrow()) {
             (Some(names), _) => names.iter().map(|name| Rc::from(*name)).collect(),
             (None, Some(own)) => own.names(kind),
@@ -190,7 +190,7 @@ impl Hub {
     }
 
     /// Removes all of a client's subscriptions without confirmations.
-    pub(crate) fn forget(&self, session: &Session) {
+    pub(crate) fn unsubscribe_all(&self, session: &Session) {
         if !session.is_subscriber.get() {
             return;
         }
@@ -205,32 +205,32 @@ impl Hub {
         session: &Session,
         kind: Kind,
         names: &[Rc<[u8]>],
-        mut told: impl FnMut(&[u8], usize),
+        mut on_removed: impl FnMut(&[u8], usize),
     ) {
         let mut subscriptions = session.subscriptions.borrow_mut();
         let mut table = self.tables[kind as usize].borrow_mut();
-        let mut gone = Vec::new();
+        let mut removed = Vec::new();
         for name in names {
             let mut count = 0;
             if let Some(own) = &mut *subscriptions {
                 if own.remove(kind, name)
-                    && let Some(place) = table.get_mut(name)
+                    && let Some(subscribers) = table.get_mut(name)
                 {
-                    place.clients.remove(&session.id);
-                    if place.is_empty() {
+                    subscribers.clients.remove(&session.id);
+                    if subscribers.is_empty() {
                         table.remove(name);
-                        gone.push(Rc::clone(name));
+                        removed.push(Rc::clone(name));
                     }
                 }
                 count = own.count(kind);
             }
-            told(name, count);
+            on_removed(name, count);
         }
         if subscriptions.as_ref().is_some_and(|own| own.is_empty()) {
             *subscriptions = None;
             session.is_subscriber.set(false);
         }
-        self.interest.tell(kind, &gone, false);
+        self.interest.broadcast(kind, &removed, false);
     }
 
     /// Delivers a message to this node's subscribers and returns the number of deliveries. `kind`
@@ -240,22 +240,22 @@ impl Hub {
         gateway: &Gateway,
         kind: Kind,
         (channel, payload): (&[u8], &[u8]),
-        mut own: Option<Own<'_>>,
+        mut own: Option<Publisher<'_>>,
     ) -> usize {
         let word: &[u8] = if kind == Kind::Shard { b"smessage" } else { b"message" };
         let mut sent = 0;
-        let mut send_to = |place: &Place, words: &[&[u8]]| {
+        let mut send_to = |subscribers: &Subscribers, words: &[&[u8]]| {
             let mut message = Message::new(words);
-            let clients = place.clients.values();
+            let clients = subscribers.clients.values();
             sent += clients.filter(|client| message.send(gateway, client, &mut own)).count();
         };
-        if let Some(place) = self.tables[kind as usize].borrow().get(channel) {
-            send_to(place, &[word, channel, payload]);
+        if let Some(subscribers) = self.tables[kind as usize].borrow().get(channel) {
+            send_to(subscribers, &[word, channel, payload]);
         }
         if kind == Kind::Channel {
-            for (pattern, place) in &*self.tables[Kind::Pattern as usize].borrow() {
-                if fits(pattern, channel) {
-                    send_to(place, &[b"pmessage", pattern, channel, payload]);
+            for (pattern, subscribers) in &*self.tables[Kind::Pattern as usize].borrow() {
+                if pattern_matches(pattern, channel) {
+                    send_to(subscribers, &[b"pmessage", pattern, channel, payload]);
                 }
             }
         }
@@ -265,26 +265,26 @@ impl Hub {
     /// Returns the sorted names that have subscribers, optionally filtered by `pattern`.
     pub(crate) fn names(&self, kind: Kind, pattern: Option<&[u8]>) -> Vec<Rc<[u8]>> {
         let table = self.tables[kind as usize].borrow();
-        let heard = table.iter().filter(|(_, place)| !place.clients.is_empty());
-        let wanted = heard.filter(|(name, _)| pattern.is_none_or(|pattern| fits(pattern, name)));
+        let subscribed = table.iter().filter(|(_, subscribers)| !subscribers.clients.is_empty());
+        let wanted = subscribed.filter(|(name, _)| pattern.is_none_or(|pattern| pattern_matches(pattern, name)));
         wanted.map(|(name, _)| Rc::clone(name)).collect()
     }
 
     /// Returns the number of names that have subscribers.
     pub(crate) fn len(&self, kind: Kind) -> usize {
         let table = self.tables[kind as usize].borrow();
-        table.values().filter(|place| !place.clients.is_empty()).count()
+        table.values().filter(|subscribers| !subscribers.clients.is_empty()).count()
     }
 
     /// Whether any client subscribes to a cluster-wide channel or a pattern.
-    pub(crate) fn has_listeners(&self) -> bool {
+    pub(crate) fn has_subscribers(&self) -> bool {
         let kinds = [Kind::Channel, Kind::Pattern];
-        let is_heard = |place: &Place| !place.clients.is_empty();
-        kinds.into_iter().any(|kind| self.tables[kind as usize].borrow().values().any(is_heard))
+        let has_clients = |subscribers: &Subscribers| !subscribers.clients.is_empty();
+        kinds.into_iter().any(|kind| self.tables[kind as usize].borrow().values().any(has_clients))
     }
 
-    pub(crate) fn listeners(&self, kind: Kind, name: &[u8]) -> usize {
-        self.tables[kind as usize].borrow().get(name).map_or(0, |place| place.clients.len())
+    pub(crate) fn subscriber_count(&self, kind: Kind, name: &[u8]) -> usize {
+        self.tables[kind as usize].borrow().get(name).map_or(0, |subscribers| subscribers.clients.len())
     }
 
     /// Unsubscribes clients from shard channels whose slots have migrated. The confirmation prompts
@@ -299,11 +299,11 @@ impl Hub {
                 continue;
             }
             let table = self.tables[Kind::Shard as usize].borrow();
-            let clients = table.get(&name).map(|place| place.clients.clone()).unwrap_or_default();
+            let clients = table.get(&name).map(|subscribers| subscribers.clients.clone()).unwrap_or_default();
             drop(table);
             for session in clients.values() {
                 gateway.reply(session, |reply| {
-                    self.leave(session, Kind::Shard, Some(&[&name]), reply);
+                    self.unsubscribe(session, Kind::Shard, Some(&[&name]), reply);
                 });
             }
         }

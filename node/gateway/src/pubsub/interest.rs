@@ -9,54 +9,54 @@ use tokio::sync::{Notify, mpsc};
 use tokio::time::timeout;
 use tokio_stream::wrappers::ReceiverStream;
 
-use super::{Hub, Kind, PATIENCE};
+use super::{Hub, Kind, ACK_TIMEOUT};
 use crate::gateway::Gateway;
 
 /// Limit on the names in one message.
 const NAMES_MAX: usize = 1000;
 /// Updates that a stream may lag by. A stream that lags further is closed, and its replacement
 /// starts with the full set.
-const BEHIND_MAX: usize = 4096;
+const LAG_MAX: usize = 4096;
 
 /// The sequence number of the latest interest update, and the streams that receive updates.
 #[derive(Default)]
 pub(super) struct Interest {
     number: Cell<u64>,
-    streams: RefCell<Vec<Rc<Told>>>,
-    news: Notify,
+    streams: RefCell<Vec<Rc<PeerStream>>>,
+    acks_changed: Notify,
 }
 
 /// An inbound stream from another node.
-struct Told {
+struct PeerStream {
     outbound: mpsc::Sender<wire::Interest>,
     /// The latest update that the peer has acknowledged.
-    heard: Cell<u64>,
+    acked: Cell<u64>,
 }
 
 /// Keeps a [`PeerStream`] registered until dropped.
-pub(super) struct Listening {
+pub(super) struct StreamRegistration {
     gateway: Weak<Gateway>,
-    told: Rc<Told>,
+    stream: Rc<PeerStream>,
 }
 
-impl Listening {
+impl StreamRegistration {
     /// Records the peer's acknowledgment of update `number`.
-    pub(super) fn heard(&self, number: u64) {
-        if number > self.told.heard.get() {
-            self.told.heard.set(number);
+    pub(super) fn record_ack(&self, number: u64) {
+        if number > self.stream.acked.get() {
+            self.stream.acked.set(number);
             if let Some(gateway) = self.gateway.upgrade() {
-                gateway.pubsub.interest.news.notify_waiters();
+                gateway.pubsub.interest.acks_changed.notify_waiters();
             }
         }
     }
 }
 
-impl Drop for Listening {
+impl Drop for StreamRegistration {
     fn drop(&mut self) {
         let Some(gateway) = self.gateway.upgrade() else { return };
         let interest = &gateway.pubsub.interest;
-        interest.streams.borrow_mut().retain(|told| !Rc::ptr_eq(told, &self.told));
-        interest.news.notify_waiters();
+        interest.streams.borrow_mut().retain(|stream| !Rc::ptr_eq(stream, &self.stream));
+        interest.acks_changed.notify_waiters();
     }
 }
 
@@ -66,7 +66,7 @@ impl Hub {
     pub(super) fn open(
         &self,
         gateway: &Rc<Gateway>,
-    ) -> (Listening, ReceiverStream<wire::Interest>) {
+    ) -> (StreamRegistration, ReceiverStream<wire::Interest>) {
         let mut wanted = Vec::new();
         self.each_wanted(|kind, name| wanted.push(change(kind, name, true)));
         let number = self.interest.number.get();
@@ -74,14 +74,14 @@ impl Hub {
         let parts = parts.map(|changes| wire::Interest { number: 0, complete: false, changes });
         let last = wire::Interest { number, complete: true, changes: Vec::new() };
         let parts: Vec<_> = parts.chain([last]).collect();
-        let (outbound, inbound) = mpsc::channel(parts.len() + BEHIND_MAX);
+        let (outbound, inbound) = mpsc::channel(parts.len() + LAG_MAX);
         for part in parts {
             outbound.try_send(part).expect("the channel was made large enough");
         }
-        let told = Rc::new(Told { outbound, heard: Cell::new(0) });
-        self.interest.streams.borrow_mut().push(Rc::clone(&told));
+        let stream = Rc::new(PeerStream { outbound, acked: Cell::new(0) });
+        self.interest.streams.borrow_mut().push(Rc::clone(&stream));
         let gateway = Rc::downgrade(gateway);
-        (Listening { gateway, told }, ReceiverStream::new(inbound))
+        (StreamRegistration { gateway, stream }, ReceiverStream::new(inbound))
     }
 }
 
@@ -95,13 +95,13 @@ pub(super) const fn wire_kind(kind: Kind) -> WireKind {
 
 impl Interest {
     /// Whether no other node has a stream to this one.
-    pub(super) fn is_alone(&self) -> bool {
+    pub(super) fn has_no_peers(&self) -> bool {
         self.streams.borrow().is_empty()
     }
 
     /// Announces that `names` gained their first subscriber or lost their last. Returns the
     /// update's sequence number.
-    pub(super) fn tell(&self, kind: Kind, names: &[Rc<[u8]>], wanted: bool) -> u64 {
+    pub(super) fn broadcast(&self, kind: Kind, names: &[Rc<[u8]>], wanted: bool) -> u64 {
         for names in names.chunks(NAMES_MAX) {
             self.number.set(self.number.get() + 1);
             let change = |name: &Rc<[u8]>| change(kind, name, wanted);
@@ -111,29 +111,29 @@ impl Interest {
             }
             let changes = names.iter().map(change).collect();
             let news = wire::Interest { number: self.number.get(), complete: true, changes };
-            streams.retain(|told| told.outbound.try_send(news.clone()).is_ok());
+            streams.retain(|stream| stream.outbound.try_send(news.clone()).is_ok());
         }
         self.number.get()
     }
 
     /// Whether all peers have acknowledged update `number`.
-    pub(super) fn is_settled(&self, number: u64) -> bool {
-        self.streams.borrow().iter().all(|told| told.heard.get() >= number)
+    pub(super) fn is_acknowledged(&self, number: u64) -> bool {
+        self.streams.borrow().iter().all(|stream| stream.acked.get() >= number)
     }
 
     /// Waits until all peers have acknowledged update `number`, or for [`ACK_TIMEOUT`].
-    pub(super) async fn settled(&self, number: u64) {
+    pub(super) async fn wait_for_acks(&self, number: u64) {
         let all = async {
             loop {
-                let news = self.news.notified();
-                if self.is_settled(number) {
+                let news = self.acks_changed.notified();
+                if self.is_acknowledged(number) {
                     return;
                 }
                 news.await;
             }
         };
         // A peer that does not respond is about to lose its stream.
-        let _ = timeout(PATIENCE, all).await;
+        let _ = timeout(ACK_TIMEOUT, all).await;
     }
 }
 

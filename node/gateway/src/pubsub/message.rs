@@ -5,13 +5,13 @@ use std::rc::Rc;
 use quoris_resp::{Protocol, Writer};
 
 use crate::gateway::Gateway;
-use crate::session::{Ending, Session};
+use crate::session::{CloseState, Session};
 
 /// Upper bound on the RESP framing of one element.
-const FRAME: usize = 16;
+const FRAMING_BYTES_MAX: usize = 16;
 
 /// The publishing client. Messages to it are buffered, so that they follow its command's reply.
-pub(crate) struct Own<'a> {
+pub(crate) struct Publisher<'a> {
     /// The client ID.
     pub(crate) id: u64,
     pub(crate) messages: &'a mut Vec<u8>,
@@ -19,26 +19,26 @@ pub(crate) struct Own<'a> {
 
 /// A push message of bulk strings.
 pub(crate) struct Message<'a> {
-    words: &'a [&'a [u8]],
+    elements: &'a [&'a [u8]],
     /// The RESP2 and RESP3 encodings, built on first use.
-    forms: [Vec<u8>; 2],
+    encodings: [Vec<u8>; 2],
 }
 
 impl<'a> Message<'a> {
-    pub(crate) fn new(words: &'a [&'a [u8]]) -> Self {
-        Message { words, forms: [Vec::new(), Vec::new()] }
+    pub(crate) fn new(elements: &'a [&'a [u8]]) -> Self {
+        Message { elements, encodings: [Vec::new(), Vec::new()] }
     }
 
-    fn form(&mut self, protocol: Protocol) -> &[u8] {
-        let form = &mut self.forms[protocol as usize];
-        if form.is_empty() {
-            let bytes: usize = self.words.iter().map(|word| word.len() + FRAME).sum();
-            form.reserve(bytes + FRAME);
-            let mut writer = Writer::new(form, protocol);
-            writer.push(self.words.len());
-            self.words.iter().for_each(|word| writer.bulk(word));
+    fn encoded(&mut self, protocol: Protocol) -> &[u8] {
+        let encoded = &mut self.encodings[protocol as usize];
+        if encoded.is_empty() {
+            let bytes: usize = self.elements.iter().map(|element| element.len() + FRAMING_BYTES_MAX).sum();
+            encoded.reserve(bytes + FRAMING_BYTES_MAX);
+            let mut writer = Writer::new(encoded, protocol);
+            writer.push(self.elements.len());
+            self.elements.iter().for_each(|element| writer.bulk(element));
         }
-        form
+        encoded
     }
 
     /// Appends the message to a client's output. Returns `false` if the client is closing.
@@ -46,21 +46,21 @@ impl<'a> Message<'a> {
         &mut self,
         gateway: &Gateway,
         session: &Rc<Session>,
-        own: &mut Option<Own<'_>>,
+        publisher: &mut Option<Publisher<'_>>,
     ) -> bool {
-        if session.ending() != Ending::Open {
+        if session.close_state() != CloseState::Open {
             return false;
         }
-        let form = self.form(session.protocol.get());
-        match own {
-            Some(own) if own.id == session.id => own.messages.extend_from_slice(form),
+        let encoded = self.encoded(session.protocol.get());
+        match publisher {
+            Some(publisher) if publisher.id == session.id => publisher.messages.extend_from_slice(encoded),
             _ => {
-                if !session.append_raw(form) {
+                if !session.append_raw(encoded) {
                     let mut output = gateway.take_buffer();
-                    output.extend_from_slice(form);
+                    output.extend_from_slice(encoded);
                     session.put_output(output);
                 }
-                gateway.flusher.mark(session);
+                gateway.flusher.mark_dirty(session);
             }
         }
         true

@@ -32,13 +32,13 @@ mod subscriptions;
 use std::time::Duration;
 
 pub(crate) use self::hub::Hub;
-pub(crate) use self::message::{Message, Own};
+pub(crate) use self::message::{Message, Publisher};
 pub(crate) use self::relay::{NodeMessages, Relay, run};
-pub(crate) use self::subscriptions::{Change, Subscriptions};
+pub(crate) use self::subscriptions::{Confirmation, Subscriptions};
 
 /// How long a subscription waits for other nodes to acknowledge it. A node that misses this
 /// deadline is about to lose its stream, and learns of the subscription on the next one.
-pub(crate) const PATIENCE: Duration = Duration::from_millis(250);
+pub(crate) const ACK_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// The kind of a subscription.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -56,7 +56,7 @@ impl Kind {
 }
 
 /// Whether a channel matches a `PSUBSCRIBE` pattern.
-pub(crate) fn fits(pattern: &[u8], channel: &[u8]) -> bool {
+pub(crate) fn pattern_matches(pattern: &[u8], channel: &[u8]) -> bool {
     use quoris_resp::glob::{Case, matches};
     matches(pattern, channel, Case::Sensitive)
 }

@@ -8,26 +8,26 @@ use quoris_consensus::RaftId;
 use quoris_proto::messages as wire;
 use quoris_proto::messages::change::Kind as WireKind;
 
-use super::{Kind, fits};
+use super::{Kind, pattern_matches};
 
 /// Limit on the bytes queued for one node. Beyond it, the oldest messages are dropped.
 const QUEUE_BYTES_MAX: usize = 32 << 20;
 /// A batch is sent once it reaches this size.
-const PARCEL_BYTES: usize = 64 << 10;
+const BATCH_BYTES: usize = 64 << 10;
 /// Bytes charged per message in addition to its channel and payload.
 const OVERHEAD: usize = 128;
 
 pub(super) struct Peer {
     pub(super) id: RaftId,
     /// It is in this node's shard.
-    pub(super) is_sibling: Cell<bool>,
-    wants: RefCell<Wants>,
+    pub(super) is_same_shard: Cell<bool>,
+    interest: RefCell<PeerInterest>,
     queue: RefCell<Queue>,
 }
 
 /// The names that a node has subscribers for.
 #[derive(Default)]
-struct Wants {
+struct PeerInterest {
     /// The full set has been received, so other messages need not be forwarded.
     is_complete: bool,
     /// Copied out of the received messages, so that those can be freed.
@@ -39,7 +39,7 @@ struct Queue {
     waiting: VecDeque<wire::Publication>,
     bytes: usize,
     /// The latest interest update received, which is yet to be acknowledged.
-    heard: Option<u64>,
+    pending_ack: Option<u64>,
     /// Generation of the stream that may take from the queue.
     stream: u64,
     dropped: u64,
@@ -67,20 +67,20 @@ fn cost(publication: &wire::Publication) -> usize {
 impl Peer {
     pub(super) fn new(id: RaftId) -> Self {
         let (wants, queue) = (RefCell::default(), RefCell::default());
-        Peer { id, is_sibling: Cell::new(false), wants, queue }
+        Peer { id, is_same_shard: Cell::new(false), interest: wants, queue }
     }
 
     /// Whether to forward a message to this node. Always true while its interest is unknown.
     pub(super) fn wants(&self, kind: Kind, channel: &[u8]) -> bool {
-        if kind == Kind::Shard && !self.is_sibling.get() {
+        if kind == Kind::Shard && !self.is_same_shard.get() {
             return false;
         }
-        let wants = self.wants.borrow();
+        let wants = self.interest.borrow();
         if !wants.is_complete || wants.names[kind as usize].contains(channel) {
             return true;
         }
         let mut patterns = wants.names[Kind::Pattern as usize].iter();
-        kind == Kind::Channel && patterns.any(|pattern| fits(pattern, channel))
+        kind == Kind::Channel && patterns.any(|pattern| pattern_matches(pattern, channel))
     }
 
     /// Queues a message, dropping the oldest ones if the queue is full.
@@ -100,8 +100,8 @@ impl Peer {
     }
 
     /// Applies an interest update and schedules its acknowledgment.
-    pub(super) fn learn(&self, interest: wire::Interest) {
-        let mut wants = self.wants.borrow_mut();
+    pub(super) fn apply_interest(&self, interest: wire::Interest) {
+        let mut wants = self.interest.borrow_mut();
         for change in interest.changes {
             let kind = match WireKind::try_from(change.kind) {
                 Ok(WireKind::Channel) => Kind::Channel,
@@ -120,31 +120,31 @@ impl Peer {
         wants.is_complete |= interest.complete;
         if interest.complete {
             let queue = &mut *self.queue.borrow_mut();
-            queue.heard = Some(interest.number);
+            queue.pending_ack = Some(interest.number);
             queue.wake();
         }
     }
 
     /// Invalidates the previous stream and returns the generation of the next one.
     pub(super) fn begin_stream(&self) -> u64 {
-        *self.wants.borrow_mut() = Wants::default();
+        *self.interest.borrow_mut() = PeerInterest::default();
         let queue = &mut *self.queue.borrow_mut();
         queue.stream += 1;
-        queue.heard = None;
+        queue.pending_ack = None;
         queue.wake();
         queue.stream
     }
 
     /// Discards the queue and the known interest after the stream to the node has ended.
-    pub(super) fn lost(&self) {
-        *self.wants.borrow_mut() = Wants::default();
+    pub(super) fn on_disconnect(&self) {
+        *self.interest.borrow_mut() = PeerInterest::default();
         let queue = &mut *self.queue.borrow_mut();
         queue.waiting.clear();
         queue.bytes = 0;
     }
 
     /// Polls for the next batch of messages. Returns `None` if `stream` has been superseded.
-    pub(super) fn poll_parcel(
+    pub(super) fn poll_batch(
         &self,
         stream: u64,
         cx: &mut Context<'_>,
@@ -153,16 +153,16 @@ impl Peer {
         if queue.stream != stream {
             return Poll::Ready(None);
         }
-        let mut parcel = wire::Parcel::default();
+        let mut batch = wire::Parcel::default();
         let mut bytes = 0;
-        while bytes < PARCEL_BYTES
+        while bytes < BATCH_BYTES
             && let Some(publication) = queue.take_first()
         {
             bytes += cost(&publication);
-            parcel.publications.push(publication);
+            batch.publications.push(publication);
         }
-        let heard = queue.heard.take();
-        if parcel.publications.is_empty() && heard.is_none() {
+        let ack = queue.pending_ack.take();
+        if batch.publications.is_empty() && ack.is_none() {
             queue.waker = Some(cx.waker().clone());
             return Poll::Pending;
         }
@@ -170,8 +170,8 @@ impl Peer {
             let (peer, dropped) = (self.id, std::mem::take(&mut queue.dropped));
             tracing::warn!(peer = %format_args!("{peer:016x}"), dropped, "dropped pub/sub messages for a slow node");
         }
-        parcel.heard = heard.unwrap_or_default();
-        Poll::Ready(Some(parcel))
+        batch.heard = ack.unwrap_or_default();
+        Poll::Ready(Some(batch))
     }
 }
 
@@ -188,61 +188,61 @@ mod tests {
         wire::Change { kind: kind.into(), name: name.to_owned().into(), wanted }
     }
 
-    fn taken(peer: &Peer, stream: u64) -> Option<wire::Parcel> {
-        match peer.poll_parcel(stream, &mut Context::from_waker(Waker::noop())) {
-            Poll::Ready(parcel) => parcel,
+    fn next_batch(peer: &Peer, stream: u64) -> Option<wire::Parcel> {
+        match peer.poll_batch(stream, &mut Context::from_waker(Waker::noop())) {
+            Poll::Ready(batch) => batch,
             Poll::Pending => Some(wire::Parcel::default()),
         }
     }
 
     #[test]
-    fn a_node_is_sent_everything_until_it_has_said_what_it_wants() {
+    fn peer_receives_everything_until_its_interest_is_known() {
         let peer = Peer::new(7);
         let wants = |kind, channel: &str| peer.wants(kind, channel.as_bytes());
         assert!(wants(Kind::Channel, "news"));
         assert!(!wants(Kind::Shard, "news"), "it is in another shard");
         let first = vec![change(WireKind::Channel, "a", true)];
-        peer.learn(wire::Interest { number: 0, complete: false, changes: first });
+        peer.apply_interest(wire::Interest { number: 0, complete: false, changes: first });
         assert!(wants(Kind::Channel, "news"));
         let rest =
             vec![change(WireKind::Pattern, "b*", true), change(WireKind::ShardChannel, "s", true)];
-        peer.learn(wire::Interest { number: 3, complete: true, changes: rest });
+        peer.apply_interest(wire::Interest { number: 3, complete: true, changes: rest });
         assert!(wants(Kind::Channel, "a") && wants(Kind::Channel, "bee"));
         assert!(!wants(Kind::Channel, "news") && !wants(Kind::Channel, "s"));
-        peer.is_sibling.set(true);
+        peer.is_same_shard.set(true);
         assert!(wants(Kind::Shard, "s") && !wants(Kind::Shard, "bee"));
         let gone = vec![change(WireKind::Channel, "a", false)];
-        peer.learn(wire::Interest { number: 4, complete: true, changes: gone });
+        peer.apply_interest(wire::Interest { number: 4, complete: true, changes: gone });
         assert!(!wants(Kind::Channel, "a"));
         peer.begin_stream();
         assert!(wants(Kind::Channel, "news"), "a new stream starts without known interest");
     }
 
     #[test]
-    fn only_the_newest_stream_takes_messages_and_confirms() {
+    fn only_the_newest_stream_gets_messages_and_acks() {
         let peer = Peer::new(7);
         let old = peer.begin_stream();
-        peer.learn(wire::Interest { number: 5, complete: true, changes: Vec::new() });
-        assert_eq!(taken(&peer, old).map(|parcel| parcel.heard), Some(5));
+        peer.apply_interest(wire::Interest { number: 5, complete: true, changes: Vec::new() });
+        assert_eq!(next_batch(&peer, old).map(|batch| batch.heard), Some(5));
         let new = peer.begin_stream();
         peer.push(publication("a", "1"));
-        assert_eq!(taken(&peer, old), None);
-        let parcel = taken(&peer, new).expect("the stream is open");
-        assert_eq!(parcel.publications, [publication("a", "1")]);
-        assert_eq!(parcel.heard, 0);
+        assert_eq!(next_batch(&peer, old), None);
+        let batch = next_batch(&peer, new).expect("the stream is open");
+        assert_eq!(batch.publications, [publication("a", "1")]);
+        assert_eq!(batch.heard, 0);
     }
 
     #[test]
-    fn the_oldest_messages_make_room_for_new_ones() {
+    fn full_queue_drops_the_oldest_messages() {
         let peer = Peer::new(7);
         let stream = peer.begin_stream();
         let large = "x".repeat(QUEUE_BYTES_MAX / 2);
         for channel in ["a", "b", "c"] {
             peer.push(publication(channel, &large));
         }
-        let parcel = taken(&peer, stream).expect("the stream is open");
-        let channels: Vec<_> = parcel.publications.iter().map(|one| &one.channel[..]).collect();
+        let batch = next_batch(&peer, stream).expect("the stream is open");
+        let channels: Vec<_> = batch.publications.iter().map(|one| &one.channel[..]).collect();
         assert_eq!(channels, [b"c"]);
-        assert_eq!(taken(&peer, stream), Some(wire::Parcel::default()));
+        assert_eq!(next_batch(&peer, stream), Some(wire::Parcel::default()));
     }
 }

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use futures::StreamExt as _;
 use futures::stream;
 use quoris_cluster::Cluster;
-use quoris_consensus::{Interests, Messages, Parcels, RaftId};
+use quoris_consensus::{InterestStream, PubSubHandler, PublishStream, RaftId};
 use quoris_proto::messages as wire;
 use send_wrapper::SendWrapper;
 use tokio::sync::mpsc;
@@ -16,18 +16,18 @@ use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::sleep;
 
 use super::Kind;
-use super::interest::Listening;
+use super::interest::StreamRegistration;
 use super::peer::Peer;
 use crate::gateway::Gateway;
 
 /// The receiving task yields after this many deliveries.
-const SENT_MAX: usize = 4000;
+const DELIVERIES_PER_YIELD: usize = 4000;
 
 /// Forwards published messages to the other nodes.
 pub(crate) struct Relay {
     peers: RefCell<BTreeMap<RaftId, Rc<Peer>>>,
-    accepted: mpsc::UnboundedSender<(Listening, Parcels)>,
-    inbox: RefCell<Option<mpsc::UnboundedReceiver<(Listening, Parcels)>>>,
+    accepted: mpsc::UnboundedSender<(StreamRegistration, PublishStream)>,
+    inbox: RefCell<Option<mpsc::UnboundedReceiver<(StreamRegistration, PublishStream)>>>,
 }
 
 impl Default for Relay {
@@ -60,12 +60,12 @@ pub(crate) async fn run(gateway: Rc<Gateway>) {
     let mut outgoing: BTreeMap<RaftId, AbortHandle> = BTreeMap::new();
     loop {
         topology.borrow_and_update();
-        meet(&gateway, &mut streams, &mut outgoing);
+        reconcile_peers(&gateway, &mut streams, &mut outgoing);
         tokio::select! {
             changed = topology.changed() => if changed.is_err() { return },
             accepted = inbox.recv() => {
-                let Some((listening, parcels)) = accepted else { return };
-                streams.spawn_local(receive(Rc::downgrade(&gateway), listening, parcels));
+                let Some((registration, batches)) = accepted else { return };
+                streams.spawn_local(receive(Rc::downgrade(&gateway), registration, batches));
             }
             _ = streams.join_next(), if !streams.is_empty() => {}
         }
@@ -73,69 +73,69 @@ pub(crate) async fn run(gateway: Rc<Gateway>) {
 }
 
 /// Opens streams to new nodes and closes those to removed nodes.
-fn meet(
+fn reconcile_peers(
     gateway: &Rc<Gateway>,
     streams: &mut JoinSet<()>,
     outgoing: &mut BTreeMap<RaftId, AbortHandle>,
 ) {
-    let others = gateway.cluster().neighbours();
+    let others = gateway.cluster().pubsub_peers();
     let mut peers = gateway.relay.peers.borrow_mut();
     peers.retain(|id, _| others.contains_key(id));
     outgoing.retain(|id, stream| {
-        let stays = others.contains_key(id);
-        if !stays {
+        let is_member = others.contains_key(id);
+        if !is_member {
             stream.abort();
         }
-        stays
+        is_member
     });
-    for (id, is_sibling) in others {
+    for (id, is_same_shard) in others {
         let peer = peers.entry(id).or_insert_with(|| Rc::new(Peer::new(id)));
-        peer.is_sibling.set(is_sibling);
+        peer.is_same_shard.set(is_same_shard);
         outgoing
             .entry(id)
-            .or_insert_with(|| streams.spawn_local(converse(Rc::clone(gateway), Rc::clone(peer))));
+            .or_insert_with(|| streams.spawn_local(maintain_stream(Rc::clone(gateway), Rc::clone(peer))));
     }
 }
 
 /// Keeps a stream open to one node, reconnecting with backoff.
-async fn converse(gateway: Rc<Gateway>, peer: Rc<Peer>) {
+async fn maintain_stream(gateway: Rc<Gateway>, peer: Rc<Peer>) {
     let mut backoff = gateway.cluster().retry_backoff();
     loop {
         let stream = peer.begin_stream();
-        match talk(&gateway, &peer, stream).await {
+        match run_stream(&gateway, &peer, stream).await {
             Ok(()) => {
                 backoff.reset();
                 tracing::debug!(peer = %format_args!("{:016x}", peer.id), "pub/sub stream ended");
             }
             Err(error) => tracing::debug!(%error, "failed to open the pub/sub stream to {:016x}", peer.id),
         }
-        peer.lost();
+        peer.on_disconnect();
         sleep(backoff.next_delay()).await;
     }
 }
 
-async fn talk(gateway: &Gateway, peer: &Rc<Peer>, stream: u64) -> std::io::Result<()> {
+async fn run_stream(gateway: &Gateway, peer: &Rc<Peer>, stream: u64) -> std::io::Result<()> {
     let source = Rc::clone(peer);
-    let parcels = stream::poll_fn(move |cx| source.poll_parcel(stream, cx));
-    let parcels = SendWrapper::new(parcels);
-    let mut interests = gateway.cluster().converse(peer.id, parcels).await?;
+    let batches = stream::poll_fn(move |cx| source.poll_batch(stream, cx));
+    let batches = SendWrapper::new(batches);
+    let mut interests = gateway.cluster().open_pubsub_stream(peer.id, batches).await?;
     while let Some(interest) = interests.next().await {
-        peer.learn(interest);
+        peer.apply_interest(interest);
     }
     Ok(())
 }
 
 /// Delivers another node's messages to local subscribers until its stream ends.
-async fn receive(gateway: Weak<Gateway>, listening: Listening, mut parcels: Parcels) {
+async fn receive(gateway: Weak<Gateway>, registration: StreamRegistration, mut batches: PublishStream) {
     let mut sent = 0;
-    while let Some(parcel) = parcels.next().await {
-        listening.heard(parcel.heard);
-        for wire::Publication { channel, payload, sharded } in parcel.publications {
+    while let Some(batch) = batches.next().await {
+        registration.record_ack(batch.heard);
+        for wire::Publication { channel, payload, sharded } in batch.publications {
             let Some(gateway) = gateway.upgrade() else { return };
             let kind = if sharded { Kind::Shard } else { Kind::Channel };
-            gateway.tell_message(kind, &channel, &payload);
+            gateway.propagate_message(kind, &channel, &payload);
             sent += gateway.pubsub.deliver(&gateway, kind, (&channel, &payload), None);
-            if sent > SENT_MAX {
+            if sent > DELIVERIES_PER_YIELD {
                 sent = 0;
                 tokio::task::yield_now().await;
             }
@@ -155,7 +155,7 @@ impl NodeMessages {
     }
 }
 
-impl Messages for NodeMessages {
+impl PubSubHandler for NodeMessages {
     fn cluster_id(&self) -> String {
         self.cluster.formation().cluster_id()
     }
@@ -164,12 +164,12 @@ impl Messages for NodeMessages {
         self.cluster.raft_id()
     }
 
-    fn accept(&self, from: RaftId, parcels: Parcels) -> Interests {
+    fn accept(&self, from: RaftId, batches: PublishStream) -> InterestStream {
         let Some(gateway) = self.gateway.upgrade() else { return stream::empty().boxed_local() };
         tracing::debug!(peer = %format_args!("{from:016x}"), "accepted a pub/sub stream");
-        let (listening, interests) = gateway.pubsub.open(&gateway);
+        let (registration, interests) = gateway.pubsub.open(&gateway);
         // Fails only while the node is stopping.
-        let _ = gateway.relay.accepted.send((listening, parcels));
+        let _ = gateway.relay.accepted.send((registration, batches));
         interests.boxed_local()
     }
 }

@@ -48,14 +48,14 @@ impl Subscriptions {
 
 /// The confirmation of a subscribe or unsubscribe.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Change {
+pub(crate) struct Confirmation {
     pub(crate) kind: Kind,
-    pub(crate) begins: bool,
+    pub(crate) is_subscribe: bool,
 }
 
-impl Change {
+impl Confirmation {
     const fn word(self) -> &'static [u8] {
-        match (self.kind, self.begins) {
+        match (self.kind, self.is_subscribe) {
             (Kind::Channel, true) => b"subscribe",
             (Kind::Channel, false) => b"unsubscribe",
             (Kind::Pattern, true) => b"psubscribe",

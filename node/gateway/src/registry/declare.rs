@@ -28,7 +28,7 @@ pub enum Outcome {
     Close,
     /// The connection is parked until the future completes. The future sends the reply itself with
     /// [`Gateway::reply`]; if it fails, the error is the reply.
-    Later(LocalBoxFuture<'static, Result>),
+    Async(LocalBoxFuture<'static, Result>),
     /// This internal engine write joins the open batch, and its reply becomes the command's. Only
     /// valid on the leader.
     Write(Vec<Vec<u8>>),
@@ -75,7 +75,7 @@ impl NodeCommand {
 
     /// Sets the handler for a container that is called without a subcommand.
     #[must_use]
-    pub const fn or_alone(mut self, run: Handler) -> Self {
+    pub const fn with_default_handler(mut self, run: Handler) -> Self {
         if let Handlers::Each(_, alone) = &mut self.handlers {
             *alone = Some(run);
         }

@@ -6,16 +6,16 @@ mod renamed;
 use std::cell::Cell;
 use std::rc::Rc;
 
-use quoris_engine::access::Catalogue;
-use quoris_engine::commands::{FAMILIES, as_read};
+use quoris_engine::acl::CommandCatalog;
+use quoris_engine::commands::{FAMILIES, read_only_variant};
 use quoris_engine::growth::Growth;
-use quoris_engine::spec::{Begin, Find, Flags, Group, KeyAccess, Spec};
+use quoris_engine::spec::{BeginSearch, FindKeys, Flags, Group, KeyAccess, Spec};
 use quoris_engine::{Args, Command, CommandTable, Run};
 
 use self::declare::Handlers;
 pub use self::declare::{Handler, NodeCommand, NodeCx, Outcome, Subcommands, declarations};
-pub(crate) use self::renamed::{Meaning, Renamed};
-use crate::scripts::{PARTS, Part};
+pub(crate) use self::renamed::{ResolvedName, Renamed};
+use crate::scripts::{NODE_SUBCOMMANDS, NodeSubcommand};
 
 /// The key positions of a command, precomputed for routing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -40,13 +40,13 @@ impl Keys {
 
 /// How a command behaves with respect to `MULTI`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Role {
+pub(crate) enum MultiRole {
     /// Queued after `MULTI`.
     Queued,
     /// Affects only the session, so it runs immediately, even after a pipelined write.
-    Instant,
+    SessionOnly,
     /// Runs without being queued.
-    Free,
+    NotQueued,
     /// `WATCH`: not queued, and routed by its keys.
     Watch,
     /// `EXEC`.
@@ -57,22 +57,22 @@ pub(crate) enum Role {
     ConfigSet,
 }
 
-impl Role {
-    fn of(command: &Command, container: Option<&str>) -> Role {
+impl MultiRole {
+    fn of(command: &Command, container: Option<&str>) -> MultiRole {
         match (command.spec.name, container) {
-            ("multi" | "discard", None) => Role::Instant,
-            ("exec", None) => Role::Exec,
-            ("watch", None) => Role::Watch,
-            ("quit" | "reset", None) => Role::Free,
-            ("select", None) => Role::Select,
-            ("set", Some("config")) => Role::ConfigSet,
-            _ => Role::Queued,
+            ("multi" | "discard", None) => MultiRole::SessionOnly,
+            ("exec", None) => MultiRole::Exec,
+            ("watch", None) => MultiRole::Watch,
+            ("quit" | "reset", None) => MultiRole::NotQueued,
+            ("select", None) => MultiRole::Select,
+            ("set", Some("config")) => MultiRole::ConfigSet,
+            _ => MultiRole::Queued,
         }
     }
 }
 
 /// An executable command or subcommand, with the properties that dispatch needs.
-pub struct Entry {
+pub struct CommandEntry {
     /// Its index in the registry and in the command statistics.
     pub number: u16,
     pub command: &'static Command,
@@ -82,14 +82,14 @@ pub struct Entry {
     /// The read-only variant of a scripting command, used for read-only scripts and on followers.
     pub(crate) as_read: Option<&'static Command>,
     /// `CLIENT PAUSE WRITE` applies to it.
-    pub(crate) is_held: bool,
+    pub(crate) pauses_as_write: bool,
     /// The minimum engine version of the shard; 0 for any.
     pub(crate) revision: u32,
     /// It can allocate much more than the size of its request, so its entry needs a budget.
     pub(crate) needs_budget: bool,
     /// It runs in short, constant time, so it need not be timed individually.
     pub is_cheap: bool,
-    pub(crate) role: Role,
+    pub(crate) role: MultiRole,
     /// The node's handler, or `None` if the engine runs the command. An engine write with a handler
     /// is cluster-wide: see [`Gateway::is_cluster_wide`].
     ///
@@ -97,7 +97,7 @@ pub struct Entry {
     pub(crate) handler: Option<Handler>,
 }
 
-impl Entry {
+impl CommandEntry {
     /// `get`, or `config|get`.
     pub fn full_name(&self) -> String {
         match self.container {
@@ -109,12 +109,12 @@ impl Entry {
     /// Calls `visit` with the argument index of each key until it returns `true`. Returns whether
     /// it did.
     pub(crate) fn each_key(&self, args: &Args<'_>, visit: impl FnMut(usize) -> bool) -> bool {
-        let mut words = Vec::new();
+        let mut key_indexes = Vec::new();
         for spec in self.command.spec.key_specs.iter().flatten() {
             // A malformed command fails in its handler, with the handler's error message.
-            let _ = spec.find_in(args.len(), |word| args.get(word), &mut words);
+            let _ = spec.find_in(args.len(), |word| args.get(word), &mut key_indexes);
         }
-        words.into_iter().any(visit)
+        key_indexes.into_iter().any(visit)
     }
 
     /// Whether the command may access keys that it does not declare.
@@ -123,7 +123,7 @@ impl Entry {
     }
 
     /// Whether this is a node command that deletes keys, such as `MIGRATE`.
-    pub(crate) fn takes_keys(&self) -> bool {
+    pub(crate) fn deletes_keys(&self) -> bool {
         let specs = &self.command.spec.key_specs;
         matches!(self.command.run, Run::Node)
             && specs.iter().flatten().any(|keys| keys.access == KeyAccess::TAKE)
@@ -137,9 +137,9 @@ impl Entry {
 
 /// The command table.
 pub struct Registry {
-    catalogue: Rc<Catalogue>,
+    catalogue: Rc<CommandCatalog>,
     /// Indexed by the command's number in the catalog.
-    entries: Vec<Entry>,
+    entries: Vec<CommandEntry>,
     /// Caches the last name looked up, packed, with its index. Pipelines often repeat a command.
     last: Cell<(u64, u16)>,
     pub(crate) renamed: Renamed,
@@ -157,7 +157,7 @@ impl Registry {
         });
         let mut entries = Vec::new();
         all.iter().for_each(|(command, handlers)| add(&mut entries, command, *handlers));
-        let catalogue = Rc::new(Catalogue::new(commands));
+        let catalogue = Rc::new(CommandCatalog::new(commands));
         assert_eq!(catalogue.len(), entries.len(), "the catalog and the registry number commands alike");
         Registry { catalogue, entries, last: Cell::new((0, 0)), renamed: Renamed::default() }
     }
@@ -166,7 +166,7 @@ impl Registry {
     /// arity.
     #[inline(always)]
     #[expect(clippy::inline_always, reason = "measured: it runs for every request")]
-    pub fn find(&self, args: &Args<'_>) -> Option<&Entry> {
+    pub fn find(&self, args: &Args<'_>) -> Option<&CommandEntry> {
         let packed = pack(&args[0]);
         let (last, number) = self.last.get();
         let entry = if packed == last && packed != 0 {
@@ -178,7 +178,7 @@ impl Registry {
         (spec.accepts(args.len()) && !spec.flags.has(Flags::INTERNAL)).then_some(entry)
     }
 
-    fn look_up(&self, args: &Args<'_>, packed: u64) -> Option<&Entry> {
+    fn look_up(&self, args: &Args<'_>, packed: u64) -> Option<&CommandEntry> {
         let (number, is_alone) = self.catalogue.find(args)?;
         if is_alone {
             self.last.set((packed, number));
@@ -188,9 +188,9 @@ impl Registry {
 
     /// Returns Redis's error for a request that [`Registry::find`] rejected, and the command to
     /// count it against.
-    pub(crate) fn refusal(&self, args: &Args<'_>) -> (quoris_engine::CommandError, Option<u16>) {
+    pub(crate) fn lookup_error(&self, args: &Args<'_>) -> (quoris_engine::CommandError, Option<u16>) {
         match self.table().check(args) {
-            _ if self.renamed.meaning(&args[0]) == Meaning::Nothing => (unknown(args), None),
+            _ if self.renamed.resolve(&args[0]) == ResolvedName::Removed => (unknown(args), None),
             Err(error) => (error, self.catalogue.number_of(&args[0])),
             // Internal commands are hidden from clients.
             Ok(_) => (unknown(args), None),
@@ -203,17 +203,17 @@ impl Registry {
     }
 
     /// Returns the command catalog that ACL rules refer to.
-    pub(crate) fn catalogue(&self) -> &Rc<Catalogue> {
+    pub(crate) fn catalogue(&self) -> &Rc<CommandCatalog> {
         &self.catalogue
     }
 
     #[inline]
-    pub fn entry(&self, number: u16) -> &Entry {
+    pub fn entry(&self, number: u16) -> &CommandEntry {
         &self.entries[number as usize]
     }
 
     /// Returns all executable commands and subcommands.
-    pub fn entries(&self) -> &[Entry] {
+    pub fn entries(&self) -> &[CommandEntry] {
         &self.entries
     }
 
@@ -224,7 +224,7 @@ impl Registry {
 }
 
 /// Appends the entry for a command, or those for its subcommands.
-fn add(entries: &mut Vec<Entry>, command: &'static Command, handlers: Option<&'static Handlers>) {
+fn add(entries: &mut Vec<CommandEntry>, command: &'static Command, handlers: Option<&'static Handlers>) {
     let mut push = |command, container, handler| {
         entries.push(entry(entries.len() as u16, command, container, handler));
     };
@@ -246,16 +246,16 @@ fn add(entries: &mut Vec<Entry>, command: &'static Command, handlers: Option<&'s
                 Handlers::Each(..) => unreachable!("subcommands have no subcommands"),
             },
             Some(_) => unreachable!("a container has a handler per subcommand"),
-            None => part(command, sub),
+            None => node_handler_for(command, sub),
         };
         push(sub, Some(command.spec.name), handler);
     }
 }
 
 /// Returns the node's handler for a subcommand of an engine container, if it has one.
-fn part(container: &Command, sub: &Command) -> Option<Handler> {
-    let named = |(of, name, _): &&Part| *of == container.spec.name && *name == sub.spec.name;
-    PARTS.iter().find(named).map(|(.., handler)| *handler)
+fn node_handler_for(container: &Command, sub: &Command) -> Option<Handler> {
+    let named = |(of, name, _): &&NodeSubcommand| *of == container.spec.name && *name == sub.spec.name;
+    NODE_SUBCOMMANDS.iter().find(named).map(|(.., handler)| *handler)
 }
 
 /// Packs a name of up to seven bytes and its length into an integer. Returns 0 for longer names.
@@ -268,7 +268,7 @@ fn pack(name: &[u8]) -> u64 {
 }
 
 fn unknown(args: &Args<'_>) -> quoris_engine::CommandError {
-    let empty = CommandTable::of([]);
+    let empty = CommandTable::from_commands([]);
     empty.check(args).err().expect("an empty table knows no command")
 }
 
@@ -277,22 +277,22 @@ fn entry(
     command: &'static Command,
     container: Option<&'static str>,
     handler: Option<Handler>,
-) -> Entry {
+) -> CommandEntry {
     let spec = &command.spec;
-    let is_of_data = matches!(command.run, Run::Read(_) | Run::Write(_));
-    let is_cheap = spec.flags.has(Flags::FAST) || is_of_data && spec.complexity == "O(1)";
-    let role = Role::of(command, container);
+    let is_data_command = matches!(command.run, Run::Read(_) | Run::Write(_));
+    let is_cheap = spec.flags.has(Flags::FAST) || is_data_command && spec.complexity == "O(1)";
+    let role = MultiRole::of(command, container);
     let handler = handler.or_else(|| crate::functions::handler(container, spec.name));
-    let (keys, as_read) = (keys_of(spec), as_read(container, spec.name));
-    let (is_held, revision) = (is_held(command, container), spec.revision);
+    let (keys, as_read) = (keys_of(spec), read_only_variant(container, spec.name));
+    let (pauses_as_write, revision) = (is_paused_as_write(command, container), spec.min_engine_version);
     let needs_budget = !matches!(spec.growth, Growth::Proportional);
-    Entry {
+    CommandEntry {
         number,
         command,
         container,
         keys,
         as_read,
-        is_held,
+        pauses_as_write,
         revision,
         needs_budget,
         is_cheap,
@@ -303,7 +303,7 @@ fn entry(
 
 /// Whether `CLIENT PAUSE WRITE` applies, following Redis: `SCRIPT` subcommands are local there,
 /// while `PUBLISH` and the cardinality cached by `PFCOUNT` are replicated.
-fn is_held(command: &Command, container: Option<&str>) -> bool {
+fn is_paused_as_write(command: &Command, container: Option<&str>) -> bool {
     let takes_keys = || {
         let specs = command.spec.key_specs.iter().flatten();
         specs.clone().any(|keys| keys.access == KeyAccess::TAKE)
@@ -320,8 +320,8 @@ fn keys_of(spec: &Spec) -> Keys {
     match (first, second) {
         (None, _) => Keys::None,
         (Some(first), second) => match (first.begin, first.find, second) {
-            (Begin::Index(at), Find::Range { last: 0, .. }, None) => Keys::One(at as u8),
-            (Begin::Index(at), Find::Range { .. }, _) => Keys::Several(Some(at as u8)),
+            (BeginSearch::Index(at), FindKeys::Range { last: 0, .. }, None) => Keys::One(at as u8),
+            (BeginSearch::Index(at), FindKeys::Range { .. }, _) => Keys::Several(Some(at as u8)),
             _ => Keys::Several(None),
         },
     }
@@ -335,13 +335,13 @@ mod tests {
     use crate::commands;
 
     fn found(registry: &Registry, line: &str) -> Option<String> {
-        let (mut spans, mut words) = (Vec::new(), Vec::new());
-        split_words(line.as_bytes(), &mut spans, &mut words).expect("balanced quotes");
-        registry.find(&Args::new(&words, &spans)).map(Entry::full_name)
+        let (mut spans, mut key_indexes) = (Vec::new(), Vec::new());
+        split_words(line.as_bytes(), &mut spans, &mut key_indexes).expect("balanced quotes");
+        registry.find(&Args::new(&key_indexes, &spans)).map(CommandEntry::full_name)
     }
 
     #[test]
-    fn a_name_is_found_whatever_was_looked_for_before() {
+    fn lookup_cache_does_not_affect_results() {
         let registry = Registry::new(commands::FAMILIES);
         let table = [
             ("GET a", Some("get")),

@@ -12,12 +12,12 @@ pub(crate) struct Renamed(Vec<(&'static str, String)>);
 
 /// What a command name sent by a client refers to.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Meaning {
-    Itself,
+pub(crate) enum ResolvedName {
+    Unchanged,
     /// The command with this original name.
     Command(&'static str),
     /// The name was renamed away or disabled.
-    Nothing,
+    Removed,
 }
 
 impl Renamed {
@@ -28,19 +28,19 @@ impl Renamed {
     pub(crate) fn new(lines: &[[String; 2]], table: &CommandTable) -> Result<Self, String> {
         let mut renamed = Renamed::default();
         for [old, new] in lines {
-            let find = |name: &str| match renamed.meaning(name.as_bytes()) {
-                Meaning::Itself => {
+            let find = |name: &str| match renamed.resolve(name.as_bytes()) {
+                ResolvedName::Unchanged => {
                     table.find(name.as_bytes()).map(|(_, command)| command.spec.name)
                 }
-                Meaning::Command(own) => Some(own),
-                Meaning::Nothing => None,
+                ResolvedName::Command(original) => Some(original),
+                ResolvedName::Removed => None,
             };
-            let own = find(old).ok_or(format!("No such command in rename-command: {old}"))?;
-            if find(new).is_some_and(|other| other != own) {
+            let original = find(old).ok_or(format!("No such command in rename-command: {old}"))?;
+            if find(new).is_some_and(|other| other != original) {
                 return Err(format!("Target command name already exists: {new}"));
             }
-            renamed.0.retain(|(known, _)| *known != own);
-            renamed.0.push((own, new.clone()));
+            renamed.0.retain(|(known, _)| *known != original);
+            renamed.0.push((original, new.clone()));
         }
         Ok(renamed)
     }
@@ -52,15 +52,15 @@ impl Renamed {
 
     /// Returns the original names of the renamed commands.
     pub(crate) fn commands(&self) -> impl Iterator<Item = &'static str> {
-        self.0.iter().map(|(own, _)| *own)
+        self.0.iter().map(|(original, _)| *original)
     }
 
-    pub(crate) fn meaning(&self, word: &[u8]) -> Meaning {
+    pub(crate) fn resolve(&self, word: &[u8]) -> ResolvedName {
         let is = |name: &str| !name.is_empty() && word.eq_ignore_ascii_case(name.as_bytes());
         match self.0.iter().find(|(_, new)| is(new)) {
-            Some((own, _)) => Meaning::Command(own),
-            None if self.commands().any(is) => Meaning::Nothing,
-            None => Meaning::Itself,
+            Some((original, _)) => ResolvedName::Command(original),
+            None if self.commands().any(is) => ResolvedName::Removed,
+            None => ResolvedName::Unchanged,
         }
     }
 }

@@ -4,14 +4,14 @@ use quoris_engine::{Args, CommandError, Result};
 use quoris_resp::Writer;
 
 use crate::registry::{Handler, NodeCx, Outcome};
-use crate::replies;
+use crate::node_error;
 
 /// Container name, subcommand name and handler.
-pub(crate) type Part = (&'static str, &'static str, Handler);
+pub(crate) type NodeSubcommand = (&'static str, &'static str, Handler);
 
 /// Subcommands that the engine declares but the node handles, because only it knows the running
 /// script.
-pub(crate) const PARTS: &[Part] = &[
+pub(crate) const NODE_SUBCOMMANDS: &[NodeSubcommand] = &[
     ("script", "kill", kill_script),
     ("function", "kill", kill_function),
     ("function", "stats", function_stats),
@@ -33,7 +33,7 @@ fn kill(cx: &NodeCx<'_>, reply: &mut Writer<'_>, functions: bool) -> Result<Outc
     let scripts = &cx.gateway.scripts;
     let running = scripts.running.get().ok_or(NOT_BUSY)?;
     if running.is_function != functions {
-        return Err(replies::busy(running.is_function));
+        return Err(node_error::busy(running.is_function));
     }
     scripts.pauses.kill();
     reply.ok();
@@ -44,12 +44,12 @@ fn function_stats(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> R
     let scripts = &cx.gateway.scripts;
     let running = scripts.running.get();
     if running.is_some_and(|running| !running.is_function) {
-        return Err(replies::busy(false));
+        return Err(node_error::busy(false));
     }
     reply.map(2);
     reply.bulk(b"running_script");
     if let Some(running) = running {
-        let words = scripts.words.borrow();
+        let words = scripts.args.borrow();
         reply.map(3);
         reply.bulk(b"name");
         reply.bulk(&words[1]);

@@ -18,7 +18,7 @@
 //!
 //! The `-BUSY` threshold is local to this node; nothing in the log depends on it.
 
-mod attend;
+mod hooks;
 mod kill;
 mod run;
 
@@ -27,18 +27,18 @@ use std::rc::{Rc, Weak};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
-use quoris_engine::access::Catalogue;
+use quoris_engine::acl::CommandCatalog;
 use quoris_engine::{CommandError, Engine};
-use quoris_script::{LuaHost, Pauses};
+use quoris_script::{LuaHost, FiberControl};
 use quoris_shard::Shard;
 use tokio::time::Instant;
 
-pub(crate) use self::attend::{Calls, Told};
-pub(crate) use self::kill::{PARTS, Part};
-pub(crate) use self::run::{AsRead, Call, Said, Started};
+pub(crate) use self::hooks::{NodeScriptHooks, ScriptReplyInfo};
+pub(crate) use self::kill::{NODE_SUBCOMMANDS, NodeSubcommand};
+pub(crate) use self::run::{ReadOnlyVariant, ScriptCall, ScriptOutput, FirstSlice};
 use crate::gateway::Gateway;
 use crate::registry::Registry;
-use crate::replies;
+use crate::node_error;
 
 /// How long a script runs before it yields.
 const SLICE: Duration = Duration::from_millis(5);
@@ -48,15 +48,15 @@ const SLICE_STEPS: u64 = 1_000_000;
 
 /// The state of the long-running script, if there is one.
 pub(crate) struct Scripts {
-    pauses: Rc<Pauses>,
+    pauses: Rc<FiberControl>,
     slice_began: Rc<Cell<Instant>>,
     running: Cell<Option<Running>>,
     /// The command that started it.
-    words: RefCell<Vec<Vec<u8>>>,
+    args: RefCell<Vec<Vec<u8>>>,
     /// Waker of the task that is waiting to apply entries.
     applier: RefCell<Option<Waker>>,
     /// Callbacks from scripts into the node.
-    pub(crate) calls: Rc<Calls>,
+    pub(crate) hooks: Rc<NodeScriptHooks>,
 }
 
 /// Equips a standalone engine, outside any node, to run scripts.
@@ -71,7 +71,7 @@ struct Running {
     began: Instant,
     is_function: bool,
     /// It was aborted because of a leadership change.
-    is_called_off: bool,
+    is_aborted: bool,
 }
 
 impl Scripts {
@@ -79,22 +79,22 @@ impl Scripts {
         let slice_began = Rc::new(Cell::new(Instant::now()));
         let began = Rc::clone(&slice_began);
         let pauses =
-            Pauses::new(move |steps| steps >= SLICE_STEPS || began.get().elapsed() >= SLICE);
+            FiberControl::new(move |steps| steps >= SLICE_STEPS || began.get().elapsed() >= SLICE);
         Scripts {
             pauses,
             slice_began,
             running: Cell::new(None),
-            words: RefCell::default(),
+            args: RefCell::default(),
             applier: RefCell::default(),
-            calls: Rc::new(Calls::new(shard)),
+            hooks: Rc::new(NodeScriptHooks::new(shard)),
         }
     }
 
     /// Installs the Lua host, the command catalog and the hooks in an engine.
-    pub(crate) fn attach(&self, engine: &mut Engine, catalogue: &Rc<Catalogue>) {
-        engine.set_catalogue(Rc::clone(catalogue));
-        engine.set_script_host(Box::new(LuaHost::with_pauses(&self.pauses)));
-        engine.set_attendant(self.calls.clone());
+    pub(crate) fn attach(&self, engine: &mut Engine, catalogue: &Rc<CommandCatalog>) {
+        engine.set_catalog(Rc::clone(catalogue));
+        engine.set_script_host(Box::new(LuaHost::with_fibers(&self.pauses)));
+        engine.set_script_hooks(self.hooks.clone());
     }
 
     /// Whether a script has yielded and not finished yet.
@@ -113,16 +113,16 @@ impl Scripts {
     }
 
     /// Aborts the running script, if any, because this node gained or lost leadership.
-    pub(crate) fn end_for_leadership(&self) {
+    pub(crate) fn abort_for_leadership_change(&self) {
         if let Some(running) = self.running.get() {
-            self.running.set(Some(Running { is_called_off: true, ..running }));
+            self.running.set(Some(Running { is_aborted: true, ..running }));
             self.pauses.kill();
         }
     }
 
     fn begin(&self, began: Instant, is_function: bool, words: Vec<Vec<u8>>) {
-        *self.words.borrow_mut() = words;
-        self.running.set(Some(Running { began, is_function, is_called_off: false }));
+        *self.args.borrow_mut() = words;
+        self.running.set(Some(Running { began, is_function, is_aborted: false }));
     }
 
     /// Marks the script as finished. Returns `true` if it was aborted, so that its reply must be
@@ -131,7 +131,7 @@ impl Scripts {
         if let Some(applier) = self.applier.take() {
             applier.wake();
         }
-        self.running.take().is_some_and(|running| running.is_called_off)
+        self.running.take().is_some_and(|running| running.is_aborted)
     }
 }
 
@@ -141,14 +141,14 @@ impl Gateway {
         let running = self.scripts.running.get()?;
         let threshold = self.busy_threshold()?;
         let is_long = now.saturating_duration_since(running.began) >= threshold;
-        is_long.then(|| replies::busy(running.is_function))
+        is_long.then(|| node_error::busy(running.is_function))
     }
 
     /// Like `busy`, but also returns the error once `deadline` has passed.
-    pub(crate) fn busy_since(&self, deadline: Instant) -> Option<CommandError> {
+    pub(crate) fn busy_or_timed_out(&self, deadline: Instant) -> Option<CommandError> {
         let (now, running) = (Instant::now(), self.scripts.running.get()?);
         let is_over = now >= deadline;
-        self.busy(now).or_else(|| is_over.then(|| replies::busy(running.is_function)))
+        self.busy(now).or_else(|| is_over.then(|| node_error::busy(running.is_function)))
     }
 
     /// Returns `busy-reply-threshold`, or `None` if it is 0.

@@ -3,44 +3,44 @@
 use std::rc::Rc;
 
 use futures::future::LocalBoxFuture;
-use quoris_engine::scripting::ReadsBecause;
-use quoris_engine::{Args, Command, CommandError, ReadAt, Result};
+use quoris_engine::scripting::ReadOnlyReason;
+use quoris_engine::{Args, Command, CommandError, ReadParams, Result};
 use quoris_resp::{Span, Writer};
 use quoris_script::Fiber;
 use tokio::time::Instant;
 
-use super::Told;
-use crate::dispatch::silence;
+use super::ScriptReplyInfo;
+use crate::dispatch::apply_reply_mode;
 use crate::gateway::Gateway;
-use crate::observe::Ran;
-use crate::registry::Entry;
-use crate::replies;
+use crate::observe::ExecutedCommand;
+use crate::registry::CommandEntry;
+use crate::node_error;
 use crate::session::Session;
 
 /// The read-only variant of a scripting command, and why it is used.
 #[derive(Clone, Copy)]
-pub(crate) struct AsRead {
+pub(crate) struct ReadOnlyVariant {
     pub(crate) command: &'static Command,
-    pub(crate) because: ReadsBecause,
+    pub(crate) reason: ReadOnlyReason,
 }
 
 /// An owned copy of a script invocation, to be run on a fiber.
-pub(crate) struct Call {
+pub(crate) struct ScriptCall {
     bytes: Vec<u8>,
     spans: Vec<Span>,
-    at: ReadAt,
+    at: ReadParams,
     number: u16,
-    as_read: AsRead,
+    as_read: ReadOnlyVariant,
 }
 
-impl Call {
-    pub(crate) fn new(args: &Args<'_>, entry: &Entry, as_read: AsRead, at: ReadAt) -> Self {
+impl ScriptCall {
+    pub(crate) fn new(args: &Args<'_>, entry: &CommandEntry, as_read: ReadOnlyVariant, at: ReadParams) -> Self {
         let (mut bytes, mut spans) = (Vec::new(), Vec::new());
         for word in args.from(0) {
             spans.push(Span { start: bytes.len() as u32, len: word.len() as u32 });
             bytes.extend_from_slice(word);
         }
-        Call { bytes, spans, at, number: entry.number, as_read }
+        ScriptCall { bytes, spans, at, number: entry.number, as_read }
     }
 
     fn args(&self) -> Args<'_> {
@@ -49,19 +49,19 @@ impl Call {
 }
 
 /// The reply and result of a finished script.
-pub(crate) struct Said {
+pub(crate) struct ScriptOutput {
     pub(crate) reply: Vec<u8>,
     pub(crate) result: Result,
-    pub(crate) told: Told,
+    pub(crate) reply_info: ScriptReplyInfo,
     /// The keys that it read, for client tracking.
     pub(crate) keys: Vec<Vec<u8>>,
 }
 
 /// The state of a script after its first slice.
-pub(crate) enum Started {
-    Ended(Said),
+pub(crate) enum FirstSlice {
+    Finished(ScriptOutput),
     /// The script yielded. The future completes once it has finished and its reply is written.
-    GoesOn(LocalBoxFuture<'static, Result>),
+    Yielded(LocalBoxFuture<'static, Result>),
 }
 
 impl Gateway {
@@ -70,21 +70,21 @@ impl Gateway {
     pub(crate) fn read_script(
         self: &Rc<Self>,
         session: &Rc<Session>,
-        (entry, as_read): (&Entry, AsRead),
-        at: ReadAt,
+        (entry, as_read): (&CommandEntry, ReadOnlyVariant),
+        at: ReadParams,
         args: Args<'_>,
         output: &mut Vec<u8>,
     ) {
         let mut reply = Writer::new(output, session.protocol.get());
         let engine = self.shard.engine.borrow();
-        let is_remembered = session.is_remembered.get();
-        engine.begin_script_reads(is_remembered, as_read.because, session.caller());
-        self.attend(session);
+        let tracks_reads = session.tracks_reads.get();
+        engine.begin_script_reads(tracks_reads, as_read.reason, session.caller());
+        self.enter_script(session);
         let result = engine.read(at, as_read.command, args, &mut reply);
-        let (told, keys) = (self.dismiss(), engine.end_script_reads());
+        let (reply_info, keys) = (self.exit_script(), engine.end_script_reads());
         drop(engine);
-        self.count_script(entry.number, &result, told);
-        self.remember_script_reads(session, &keys);
+        self.count_script(entry.number, &result, reply_info);
+        self.track_script_reads(session, &keys);
     }
 
     /// Starts a read-only script and runs it for at most one slice. The caller must ensure that no
@@ -92,30 +92,30 @@ impl Gateway {
     pub(crate) fn start_script(
         self: &Rc<Self>,
         session: &Rc<Session>,
-        call: Call,
+        call: ScriptCall,
         now: Instant,
-    ) -> Started {
+    ) -> FirstSlice {
         let call = Rc::new(call);
-        let work = work(self, session, &call);
+        let work = fiber_body(self, session, &call);
         let mut fiber = match Fiber::start(&self.scripts.pauses, work) {
             Ok(fiber) => fiber,
             Err(error) => {
                 let text = format!("ERR failed to allocate the script's stack: {error}");
                 let result = Err(CommandError::text(text));
-                let (reply, keys, told) = (Vec::new(), Vec::new(), Told::default());
-                return Started::Ended(Said { reply, result, told, keys });
+                let (reply, keys, reply_info) = (Vec::new(), Vec::new(), ScriptReplyInfo::default());
+                return FirstSlice::Finished(ScriptOutput { reply, result, reply_info, keys });
             }
         };
         self.scripts.slice_began.set(now);
-        if let Some(said) = fiber.resume() {
-            return Started::Ended(said);
+        if let Some(script_output) = fiber.resume() {
+            return FirstSlice::Finished(script_output);
         }
         let is_function = self.registry.entry(call.number).command.spec.name.starts_with("fcall");
         let words = call.args().from(0).map(<[u8]>::to_vec).collect();
         self.scripts.begin(now, is_function, words);
         self.release_when_busy(now);
         let running = LongScript { gateway: Rc::clone(self), fiber: Some(fiber) };
-        Started::GoesOn(Box::pin(finish(running, Rc::clone(session), call, now)))
+        FirstSlice::Yielded(Box::pin(finish(running, Rc::clone(session), call, now)))
     }
 
     /// Unparks the waiting clients at the busy threshold, so that they get `BUSY`.
@@ -125,46 +125,46 @@ impl Gateway {
         tokio::task::spawn_local(async move {
             tokio::time::sleep_until(began + threshold).await;
             if let Some(gateway) = gateway.upgrade() {
-                gateway.waits.resume_after_script();
+                gateway.parked.resume_after_script();
             }
         });
     }
 }
 
 /// Returns the closure that runs on the fiber.
-fn work(
+fn fiber_body(
     gateway: &Rc<Gateway>,
     session: &Rc<Session>,
-    call: &Rc<Call>,
-) -> impl FnOnce() -> Said + 'static {
+    call: &Rc<ScriptCall>,
+) -> impl FnOnce() -> ScriptOutput + 'static {
     let (gateway, session, call) = (Rc::clone(gateway), Rc::clone(session), Rc::clone(call));
     move || {
         let mut reply = Vec::new();
         let mut writer = Writer::new(&mut reply, session.protocol.get());
         let engine = gateway.shard.engine.borrow();
-        let AsRead { command, because } = call.as_read;
-        engine.begin_script_reads(session.is_remembered.get(), because, session.caller());
-        gateway.attend(&session);
+        let ReadOnlyVariant { command, reason: because } = call.as_read;
+        engine.begin_script_reads(session.tracks_reads.get(), because, session.caller());
+        gateway.enter_script(&session);
         let result = engine.read(call.at, command, call.args(), &mut writer);
-        let (told, keys) = (gateway.dismiss(), engine.end_script_reads());
-        Said { reply, result, told, keys }
+        let (reply_info, keys) = (gateway.exit_script(), engine.end_script_reads());
+        ScriptOutput { reply, result, reply_info, keys }
     }
 }
 
 /// A script that has yielded. Dropping it also unparks the waiting clients.
 struct LongScript {
     gateway: Rc<Gateway>,
-    fiber: Option<Fiber<Said>>,
+    fiber: Option<Fiber<ScriptOutput>>,
 }
 
 impl LongScript {
-    async fn outcome(&mut self) -> Said {
+    async fn outcome(&mut self) -> ScriptOutput {
         let fiber = self.fiber.as_mut().expect("the fiber exists until the script ends");
         loop {
             tokio::task::yield_now().await;
             self.gateway.scripts.slice_began.set(Instant::now());
-            if let Some(said) = fiber.resume() {
-                return said;
+            if let Some(script_output) = fiber.resume() {
+                return script_output;
             }
         }
     }
@@ -172,9 +172,9 @@ impl LongScript {
     fn end(&mut self) -> bool {
         // Drop the fiber first, because it borrows the engine.
         self.fiber = None;
-        let is_called_off = self.gateway.scripts.end();
-        self.gateway.waits.resume_after_script();
-        is_called_off
+        let is_aborted = self.gateway.scripts.end();
+        self.gateway.parked.resume_after_script();
+        is_aborted
     }
 }
 
@@ -190,23 +190,23 @@ impl Drop for LongScript {
 async fn finish(
     mut script: LongScript,
     session: Rc<Session>,
-    call: Rc<Call>,
+    call: Rc<ScriptCall>,
     began: Instant,
 ) -> Result {
-    let Said { mut reply, mut result, mut told, keys } = script.outcome().await;
+    let ScriptOutput { mut reply, mut result, reply_info: mut told, keys } = script.outcome().await;
     let gateway = Rc::clone(&script.gateway);
     if script.end() {
         reply.clear();
-        Writer::new(&mut reply, session.protocol.get()).error(replies::SCRIPT_ENDED.as_str());
-        (result, told) = (Err(replies::SCRIPT_ENDED), Told::default());
+        Writer::new(&mut reply, session.protocol.get()).error(node_error::SCRIPT_ABORTED.as_str());
+        (result, told) = (Err(node_error::SCRIPT_ABORTED), ScriptReplyInfo::default());
     }
-    gateway.remember_script_reads(&session, &keys);
+    gateway.track_script_reads(&session, &keys);
     let (entry, time) = (gateway.registry.entry(call.number), began.elapsed());
-    gateway.stats.ran(call.number, 1, time);
+    gateway.stats.record_calls(call.number, 1, time);
     gateway.count_script(call.number, &result, told);
-    let ran = Ran { session: &session, entry, args: call.args(), db: call.at.db, time: Some(time) };
-    gateway.observed(&ran);
-    silence(&session, &mut reply, 0);
+    let executed = ExecutedCommand { session: &session, entry, args: call.args(), db: call.at.db, time: Some(time) };
+    gateway.after_command(&executed);
+    apply_reply_mode(&session, &mut reply, 0);
     if !reply.is_empty() {
         gateway.reply(&session, |output| output.raw(&reply));
     }

@@ -18,27 +18,27 @@ pub(crate) enum Mode {
 
 /// The tracking state of one client.
 #[derive(Debug, Default)]
-pub(crate) struct Track {
+pub(crate) struct ClientTracking {
     pub(crate) mode: Mode,
     /// `NOLOOP`: no invalidations for its own writes.
-    pub(crate) skips_own: bool,
+    pub(crate) noloop: bool,
     /// The ID of the client that receives its invalidations; 0 for itself.
     pub(crate) redirect: u64,
     /// The redirect target has disconnected.
-    pub(crate) is_broken: bool,
+    pub(crate) is_redirect_broken: bool,
     /// `CLIENT CACHING` was sent for the next command.
-    pub(crate) is_asked: bool,
+    pub(crate) has_caching_override: bool,
     /// The prefixes for broadcast mode.
     pub(crate) prefixes: BTreeSet<Vec<u8>>,
 }
 
-impl Track {
+impl ClientTracking {
     /// Whether the keys read by the current command are tracked.
     pub(crate) fn caches(&self) -> bool {
         match self.mode {
             Mode::All => true,
-            Mode::OptIn => self.is_asked,
-            Mode::OptOut => !self.is_asked,
+            Mode::OptIn => self.has_caching_override,
+            Mode::OptOut => !self.has_caching_override,
             Mode::Broadcast => false,
         }
     }
@@ -48,7 +48,7 @@ impl Track {
 #[derive(Debug, Default)]
 pub(crate) struct Options {
     pub(crate) mode: Mode,
-    pub(crate) skips_own: bool,
+    pub(crate) noloop: bool,
     pub(crate) redirect: u64,
     pub(crate) prefixes: Vec<Vec<u8>>,
 }

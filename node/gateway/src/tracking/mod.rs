@@ -25,13 +25,13 @@ use std::collections::VecDeque;
 use quoris_engine::effects::Effect;
 use quoris_engine::{KeyState, Run};
 
-pub(crate) use self::client::{Mode, Options, Track};
+pub(crate) use self::client::{Mode, Options, ClientTracking};
 use self::prefixes::Prefixes;
-use self::send::Stale;
+use self::send::Invalidation;
 use self::table::Table;
-use crate::gateway::{Audience, Gateway};
-use crate::observe::Ran;
-use crate::session::{Ending, Session};
+use crate::gateway::{KeyEventConsumer, Gateway};
+use crate::observe::ExecutedCommand;
+use crate::session::{CloseState, Session};
 
 /// The node's client tracking state.
 #[derive(Default)]
@@ -41,7 +41,7 @@ pub(crate) struct Tracking {
     prefixes: RefCell<Prefixes>,
     /// While an entry is applied: the number of effects that it had produced before the current
     /// item.
-    at: Cell<Option<usize>>,
+    effect_position: Cell<Option<usize>>,
     /// Reads made while the entry is applied, each with its effect position. Earlier effects of the
     /// entry must not invalidate them.
     entry_reads: RefCell<VecDeque<(usize, Vec<u8>, u64)>>,
@@ -55,12 +55,12 @@ impl Tracking {
     /// Marks the start of an item, after `effects` effects of the entry. Its reads already see
     /// those changes.
     pub(crate) fn begin_item(&self, effects: usize) {
-        self.at.set(Some(effects));
+        self.effect_position.set(Some(effects));
     }
 
     /// Marks the end of the entry's items.
     pub(crate) fn end_items(&self) {
-        self.at.set(None);
+        self.effect_position.set(None);
     }
 
     /// Whether any client has tracking enabled.
@@ -93,32 +93,32 @@ impl Tracking {
 impl Gateway {
     /// Enables tracking for a client or updates its options, which the caller has validated.
     pub(crate) fn start_tracking(&self, session: &Session, options: Options) {
-        if session.ending() == Ending::Now {
+        if session.close_state() == CloseState::Now {
             // A transaction can run after its client has disconnected, and nothing would disable
             // tracking.
             return;
         }
         let tracking = &self.tracking;
-        let mut place = session.tracking.borrow_mut();
-        if place.is_none() {
+        let mut slot = session.tracking.borrow_mut();
+        if slot.is_none() {
             tracking.clients.set(tracking.clients.get() + 1);
         }
-        let track = place.get_or_insert_default();
+        let track = slot.get_or_insert_default();
         for prefix in options.prefixes {
             tracking.prefixes.borrow_mut().add(&prefix, session.id);
             track.prefixes.insert(prefix);
         }
         track.mode = options.mode;
-        track.skips_own = options.skips_own;
+        track.noloop = options.noloop;
         track.redirect = options.redirect;
-        track.is_broken = false;
-        session.is_remembered.set(track.mode != Mode::Broadcast);
-        self.hear_of_touched(Audience::Tracking, true);
+        track.is_redirect_broken = false;
+        session.tracks_reads.set(track.mode != Mode::Broadcast);
+        self.set_key_event_interest(KeyEventConsumer::Tracking, true);
     }
 
     pub(crate) fn stop_tracking(&self, session: &Session) {
         let Some(track) = session.tracking.take() else { return };
-        session.is_remembered.set(false);
+        session.tracks_reads.set(false);
         let tracking = &self.tracking;
         for prefix in &track.prefixes {
             tracking.prefixes.borrow_mut().remove(prefix, session.id);
@@ -127,30 +127,30 @@ impl Gateway {
         if !tracking.is_on() {
             tracking.table.take();
             tracking.entry_reads.take();
-            self.hear_of_touched(Audience::Tracking, false);
+            self.set_key_event_interest(KeyEventConsumer::Tracking, false);
         }
     }
 
     /// Adds the keys that a command read to the tracking table.
     #[cold]
-    pub(crate) fn remember_read(&self, ran: &Ran<'_>) {
-        if ran.entry.container == Some("client") {
+    pub(crate) fn track_read(&self, executed: &ExecutedCommand<'_>) {
+        if executed.entry.container == Some("client") {
             // `CLIENT CACHING` applies to the next command, so it must not reset the flag itself.
             return;
         }
-        let mut place = ran.session.tracking.borrow_mut();
-        let Some(track) = &mut *place else { return };
+        let mut slot = executed.session.tracking.borrow_mut();
+        let Some(track) = &mut *slot else { return };
         let caches = track.caches();
         // `CLIENT CACHING` before `MULTI` applies to the whole transaction.
-        track.is_asked &= ran.session.is_in_multi() || ran.session.in_exec.get();
-        drop(place);
+        track.has_caching_override &= executed.session.is_in_multi() || executed.session.in_exec.get();
+        drop(slot);
         // For scripts, the keys actually read are tracked instead of the declared ones.
-        let names_keys = ran.entry.as_read.is_none();
-        if !caches || !names_keys || !matches!(ran.entry.command.run, Run::Read(_)) {
+        let names_keys = executed.entry.as_read.is_none();
+        if !caches || !names_keys || !matches!(executed.entry.command.run, Run::Read(_)) {
             return;
         }
-        ran.entry.each_key(&ran.args, |word| {
-            self.remember_key(ran.args.get(word), ran.session.id);
+        executed.entry.each_key(&executed.args, |word| {
+            self.track_key(executed.args.get(word), executed.session.id);
             false
         });
     }
@@ -158,18 +158,18 @@ impl Gateway {
     /// Adds the keys that a script read to the tracking table. Call it before
     /// [`Gateway::after_command`], which resets `CLIENT CACHING`.
     #[cold]
-    pub(crate) fn remember_script_reads(&self, session: &Session, keys: &[Vec<u8>]) {
+    pub(crate) fn track_script_reads(&self, session: &Session, keys: &[Vec<u8>]) {
         if session.tracking.borrow().as_ref().is_some_and(|track| track.caches()) {
-            keys.iter().for_each(|key| self.remember_key(key, session.id));
+            keys.iter().for_each(|key| self.track_key(key, session.id));
         }
     }
 
-    fn remember_key(&self, key: &[u8], client: u64) {
-        if let Some(at) = self.tracking.at.get() {
+    fn track_key(&self, key: &[u8], client: u64) {
+        if let Some(at) = self.tracking.effect_position.get() {
             self.tracking.entry_reads.borrow_mut().push_back((at, key.to_vec(), client));
             return;
         }
-        self.tracking.table.borrow_mut().remember(key, client);
+        self.tracking.table.borrow_mut().add_reader(key, client);
         self.trim_tracked();
     }
 
@@ -177,25 +177,25 @@ impl Gateway {
     pub(crate) fn trim_tracked(&self) {
         let keys_max = self.config.borrow().tracking_table_max_keys();
         while keys_max > 0 && self.tracking.keys() > keys_max {
-            let taken = self.tracking.table.borrow_mut().take_any();
+            let taken = self.tracking.table.borrow_mut().evict_one();
             let Some((key, clients)) = taken else { return };
-            self.tell_readers(&key, &clients, None);
+            self.invalidate_key(&key, &clients, None);
         }
     }
 
     /// Invalidates a command's expired keys while active expiry is disabled, as if the command had
     /// deleted them.
     #[cold]
-    pub(crate) fn invalidate_expired(&self, ran: &Ran<'_>) {
+    pub(crate) fn invalidate_expired(&self, executed: &ExecutedCommand<'_>) {
         let now_ms = self.shard.now_ms();
-        ran.entry.each_key(&ran.args, |word| {
-            let key = ran.args.get(word);
+        executed.entry.each_key(&executed.args, |word| {
+            let key = executed.args.get(word);
             // The engine is borrowed while an entry is applied, so the key cannot be checked.
             let state =
-                self.shard.engine.try_borrow().map(|engine| engine.key_state(ran.db, key, now_ms));
+                self.shard.engine.try_borrow().map(|engine| engine.key_state(executed.db, key, now_ms));
             if matches!(state, Ok(KeyState::Expired)) {
                 let readers = self.tracking.table.borrow_mut().take(key);
-                self.tell_readers(key, &readers.unwrap_or_default(), None);
+                self.invalidate_key(key, &readers.unwrap_or_default(), None);
             }
             false
         });
@@ -205,30 +205,30 @@ impl Gateway {
     pub(crate) fn invalidate(&self, effects: &[Effect], writers: &Writers) {
         let mut writers = writers.iter().peekable();
         for (at, effect) in effects.iter().enumerate() {
-            self.remember_entry_reads(at);
+            self.track_entry_reads(at);
             while writers.next_if(|(end, _)| *end <= at).is_some() {}
             match effect {
                 Effect::Touched { key, .. } => {
                     let writer = writers.peek().map(|(_, client)| *client);
-                    self.tracking.prefixes.borrow_mut().note(key, writer);
+                    self.tracking.prefixes.borrow_mut().record_write(key, writer);
                     let readers = self.tracking.table.borrow_mut().take(key);
-                    self.tell_readers(key, &readers.unwrap_or_default(), writer);
+                    self.invalidate_key(key, &readers.unwrap_or_default(), writer);
                 }
                 Effect::Flushed { .. } => self.invalidate_all(),
                 _ => {}
             }
         }
-        self.remember_entry_reads(effects.len());
+        self.track_entry_reads(effects.len());
         self.broadcast();
     }
 
     /// Tracks the reads that the entry made before its effect number `effect`.
-    fn remember_entry_reads(&self, effect: usize) {
+    fn track_entry_reads(&self, effect: usize) {
         loop {
             let next =
                 self.tracking.entry_reads.borrow_mut().pop_front_if(|(at, ..)| *at <= effect);
             let Some((_, key, client)) = next else { return };
-            self.remember_key(&key, client);
+            self.track_key(&key, client);
         }
     }
 
@@ -238,39 +238,39 @@ impl Gateway {
             return;
         }
         self.tracking.table.take();
-        self.tracking.prefixes.borrow_mut().forget_noted();
+        self.tracking.prefixes.borrow_mut().clear_modified();
         for session in self.sessions.list() {
             if session.tracking.borrow().is_some() {
-                send::tell(self, &session, &Stale::Everything);
+                send::invalidate(self, &session, &Invalidation::Everything);
             }
         }
     }
 
-    fn tell_readers(&self, key: &[u8], clients: &[u64], writer: Option<u64>) {
+    fn invalidate_key(&self, key: &[u8], clients: &[u64], writer: Option<u64>) {
         for client in clients {
             let Some(session) = self.sessions.get(*client) else { continue };
-            let is_told = session.tracking.borrow().as_ref().is_some_and(|track| {
-                let is_own = track.skips_own && writer == Some(session.id);
+            let should_notify = session.tracking.borrow().as_ref().is_some_and(|track| {
+                let is_own = track.noloop && writer == Some(session.id);
                 track.mode != Mode::Broadcast && !is_own
             });
-            if is_told {
-                send::tell(self, &session, &Stale::Keys(&[key]));
+            if should_notify {
+                send::invalidate(self, &session, &Invalidation::Keys(&[key]));
             }
         }
     }
 
     fn broadcast(&self) {
-        let noted = self.tracking.prefixes.borrow_mut().take_noted();
-        for (clients, keys) in noted {
+        let modified = self.tracking.prefixes.borrow_mut().take_modified();
+        for (clients, keys) in modified {
             for client in clients {
                 let Some(session) = self.sessions.get(client) else { continue };
                 let skips_own =
-                    session.tracking.borrow().as_ref().is_some_and(|track| track.skips_own);
+                    session.tracking.borrow().as_ref().is_some_and(|track| track.noloop);
                 let others =
                     keys.iter().filter(|(_, writer)| !skips_own || **writer != Some(client));
                 let keys: Vec<&[u8]> = others.map(|(key, _)| &key[..]).collect();
                 if !keys.is_empty() {
-                    send::tell(self, &session, &Stale::Keys(&keys));
+                    send::invalidate(self, &session, &Invalidation::Keys(&keys));
                 }
             }
         }

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Modified keys, each with the ID of its last writer if that is a client of this node.
-pub(super) type Noted = BTreeMap<Box<[u8]>, Option<u64>>;
+pub(super) type ModifiedKeys = BTreeMap<Box<[u8]>, Option<u64>>;
 
 /// Clients by prefix.
 #[derive(Default)]
@@ -14,7 +14,7 @@ pub(super) struct Prefixes {
 #[derive(Default)]
 struct Prefix {
     clients: BTreeSet<u64>,
-    noted: Noted,
+    modified: ModifiedKeys,
 }
 
 impl Prefixes {
@@ -27,31 +27,31 @@ impl Prefixes {
     }
 
     pub(super) fn remove(&mut self, prefix: &[u8], client: u64) {
-        let Some(place) = self.by_prefix.get_mut(prefix) else { return };
-        place.clients.remove(&client);
-        if place.clients.is_empty() {
+        let Some(entry) = self.by_prefix.get_mut(prefix) else { return };
+        entry.clients.remove(&client);
+        if entry.clients.is_empty() {
             self.by_prefix.remove(prefix);
         }
     }
 
     /// Records a modified key under every prefix that it matches.
-    pub(super) fn note(&mut self, key: &[u8], writer: Option<u64>) {
-        for (_, place) in self.by_prefix.iter_mut().filter(|(prefix, _)| key.starts_with(prefix)) {
-            place.noted.insert(key.into(), writer);
+    pub(super) fn record_write(&mut self, key: &[u8], writer: Option<u64>) {
+        for (_, entry) in self.by_prefix.iter_mut().filter(|(prefix, _)| key.starts_with(prefix)) {
+            entry.modified.insert(key.into(), writer);
         }
     }
 
     /// Takes the recorded keys of each prefix, together with its clients.
-    pub(super) fn take_noted(&mut self) -> Vec<(Vec<u64>, Noted)> {
-        let noted = self.by_prefix.values_mut().filter(|place| !place.noted.is_empty());
-        let parts = noted.map(|place| {
-            (place.clients.iter().copied().collect(), std::mem::take(&mut place.noted))
+    pub(super) fn take_modified(&mut self) -> Vec<(Vec<u64>, ModifiedKeys)> {
+        let modified = self.by_prefix.values_mut().filter(|entry| !entry.modified.is_empty());
+        let parts = modified.map(|entry| {
+            (entry.clients.iter().copied().collect(), std::mem::take(&mut entry.modified))
         });
         parts.collect()
     }
 
     /// Discards the recorded keys, because everything is being invalidated.
-    pub(super) fn forget_noted(&mut self) {
-        self.by_prefix.values_mut().for_each(|place| place.noted.clear());
+    pub(super) fn clear_modified(&mut self) {
+        self.by_prefix.values_mut().for_each(|entry| entry.modified.clear());
     }
 }

@@ -9,7 +9,7 @@ pub(super) struct Table {
     readers: BTreeMap<Box<[u8]>, Vec<u64>>,
     items: usize,
     /// The last evicted key. Eviction continues after it, round-robin.
-    hand: Vec<u8>,
+    eviction_cursor: Vec<u8>,
 }
 
 impl Table {
@@ -22,7 +22,7 @@ impl Table {
         self.items
     }
 
-    pub(super) fn remember(&mut self, key: &[u8], client: u64) {
+    pub(super) fn add_reader(&mut self, key: &[u8], client: u64) {
         if let Some(readers) = self.readers.get_mut(key) {
             if let Err(at) = readers.binary_search(&client) {
                 readers.insert(at, client);
@@ -42,11 +42,11 @@ impl Table {
     }
 
     /// Removes the next key in round-robin order and returns it with its readers.
-    pub(super) fn take_any(&mut self) -> Option<(Vec<u8>, Vec<u64>)> {
-        let behind = (Bound::Excluded(&self.hand[..]), Bound::Unbounded);
+    pub(super) fn evict_one(&mut self) -> Option<(Vec<u8>, Vec<u64>)> {
+        let behind = (Bound::Excluded(&self.eviction_cursor[..]), Bound::Unbounded);
         let mut rest = self.readers.range::<[u8], _>(behind);
         let key = rest.next().or_else(|| self.readers.first_key_value())?.0.to_vec();
-        self.hand.clone_from(&key);
+        self.eviction_cursor.clone_from(&key);
         let readers = self.take(&key)?;
         Some((key, readers))
     }
@@ -60,7 +60,7 @@ mod tests {
     fn a_reader_counts_once_until_the_key_is_taken() {
         let mut table = Table::default();
         for (key, client) in [("a", 2), ("a", 1), ("a", 2), ("b", 1)] {
-            table.remember(key.as_bytes(), client);
+            table.add_reader(key.as_bytes(), client);
         }
         assert_eq!((table.len(), table.items()), (2, 3));
         assert_eq!(table.take(b"a"), Some(vec![1, 2]));
@@ -69,14 +69,14 @@ mod tests {
     }
 
     #[test]
-    fn all_keys_have_to_make_room_in_turn() {
+    fn eviction_is_round_robin() {
         let mut table = Table::default();
-        ["b", "d", "f"].iter().for_each(|key| table.remember(key.as_bytes(), 1));
-        let mut taken = || table.take_any().map(|(key, _)| key);
+        ["b", "d", "f"].iter().for_each(|key| table.add_reader(key.as_bytes(), 1));
+        let mut taken = || table.evict_one().map(|(key, _)| key);
         assert_eq!([taken(), taken()], [Some(b"b".to_vec()), Some(b"d".to_vec())]);
-        ["a", "b", "g"].iter().for_each(|key| table.remember(key.as_bytes(), 1));
+        ["a", "b", "g"].iter().for_each(|key| table.add_reader(key.as_bytes(), 1));
         let mut order = Vec::new();
-        while let Some((key, _)) = table.take_any() {
+        while let Some((key, _)) = table.evict_one() {
             order.extend(key);
         }
         assert_eq!(order, b"fgab");

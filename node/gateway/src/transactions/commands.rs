@@ -7,7 +7,7 @@ use quoris_resp::Writer;
 
 use super::conditions::CONDITIONS;
 use crate::registry::{NodeCommand, NodeCx, Outcome};
-use crate::replies;
+use crate::node_error;
 
 pub(crate) const COMMANDS: &[NodeCommand] = &[DISCARD, EXEC, MULTI, UNWATCH, WATCH];
 
@@ -56,7 +56,7 @@ const WATCH: NodeCommand = NodeCommand::new(
 fn multi(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
     let mut transaction = cx.session.transaction.borrow_mut();
     if transaction.is_some() {
-        return Err(replies::NESTED_MULTI);
+        return Err(node_error::NESTED_MULTI);
     }
     *transaction = Some(Box::default());
     reply.ok();
@@ -64,21 +64,21 @@ fn multi(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Out
 }
 
 fn exec(_: &mut NodeCx<'_>, _: Args<'_>, _: &mut Writer<'_>) -> Result<Outcome> {
-    Err(replies::EXEC_WITHOUT_MULTI)
+    Err(node_error::EXEC_WITHOUT_MULTI)
 }
 
 fn discard(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
     if !cx.session.is_in_multi() {
-        return Err(replies::DISCARD_WITHOUT_MULTI);
+        return Err(node_error::DISCARD_WITHOUT_MULTI);
     }
-    cx.gateway.leave_transaction(cx.session);
+    cx.gateway.discard_transaction(cx.session);
     reply.ok();
     Ok(Outcome::Done)
 }
 
 fn watch(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
     if cx.session.is_in_multi() {
-        return Err(replies::WATCH_INSIDE_MULTI);
+        return Err(node_error::WATCH_INSIDE_MULTI);
     }
     args.from(1).for_each(|key| cx.gateway.watch_key(cx.session, key));
     reply.ok();

@@ -29,11 +29,11 @@ pub(super) const CONDITIONS: Arg = one_of(
 pub(crate) struct Conditions {
     keys: Vec<WatchedKey>,
     /// The condition on the key with the same index.
-    wanted: Vec<Wanted>,
+    predicates: Vec<Predicate>,
 }
 
 #[derive(Debug)]
-enum Wanted {
+enum Predicate {
     Equal(Vec<u8>),
     Different(Vec<u8>),
     Missing,
@@ -51,20 +51,20 @@ impl Conditions {
         while let Some(word) = words.next() {
             let key = words.next().ok_or(BAD_SYNTAX)?;
             let mut value = || words.next().map(<[u8]>::to_vec).ok_or(BAD_SYNTAX);
-            let wanted = match word.to_ascii_lowercase().as_slice() {
-                b"ifeq" => Wanted::Equal(value()?),
-                b"ifne" => Wanted::Different(value()?),
-                b"nx" => Wanted::Missing,
-                b"xx" => Wanted::Present,
+            let predicate = match word.to_ascii_lowercase().as_slice() {
+                b"ifeq" => Predicate::Equal(value()?),
+                b"ifne" => Predicate::Different(value()?),
+                b"nx" => Predicate::Missing,
+                b"xx" => Predicate::Present,
                 _ => return Err(BAD_SYNTAX),
             };
             conditions.keys.push(WatchedKey::new(db, key, KeyState::Missing));
-            conditions.wanted.push(wanted);
+            conditions.predicates.push(predicate);
         }
         Ok(conditions)
     }
 
-    pub(crate) fn are_none(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.keys.is_empty()
     }
 
@@ -87,20 +87,20 @@ impl Conditions {
     ///
     /// # Errors
     /// `WRONGTYPE` if `IFEQ` or `IFNE` names a key that is not a string.
-    pub(crate) fn hold(&self, engine: &Engine, now_ms: u64) -> Result<(bool, bool)> {
-        let (mut hold, mut expire) = (true, false);
-        for (watched, wanted) in self.keys.iter().zip(&self.wanted) {
+    pub(crate) fn evaluate(&self, engine: &Engine, now_ms: u64) -> Result<(bool, bool)> {
+        let (mut all_hold, mut has_ttl) = (true, false);
+        for (watched, predicate) in self.keys.iter().zip(&self.predicates) {
             let state = engine.key_state(watched.db, &watched.key, now_ms);
-            expire |= matches!(state, KeyState::Live { expire_at_ms: Some(_) });
-            let is_there = matches!(state, KeyState::Live { .. });
+            has_ttl |= matches!(state, KeyState::Live { expire_at_ms: Some(_) });
+            let exists = matches!(state, KeyState::Live { .. });
             let is = |value| engine.holds_string(watched.db, &watched.key, value);
-            hold &= match wanted {
-                Wanted::Equal(value) => is_there && is(value)?,
-                Wanted::Different(value) => !is_there || !is(value)?,
-                Wanted::Missing => !is_there,
-                Wanted::Present => is_there,
+            all_hold &= match predicate {
+                Predicate::Equal(value) => exists && is(value)?,
+                Predicate::Different(value) => !exists || !is(value)?,
+                Predicate::Missing => !exists,
+                Predicate::Present => exists,
             };
         }
-        Ok((hold, expire))
+        Ok((all_hold, has_ttl))
     }
 }

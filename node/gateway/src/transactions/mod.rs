@@ -35,12 +35,12 @@
 
 mod commands;
 mod conditions;
-mod inside;
+mod node_command;
 mod queue;
 mod watch;
 
 pub(crate) use self::commands::COMMANDS;
 pub(crate) use self::conditions::Conditions;
-pub(crate) use self::inside::run_node;
+pub(crate) use self::node_command::run_node;
 pub(crate) use self::queue::Transaction;
-pub(crate) use self::watch::{WatchedKey, Watches, Watching, may_touch};
+pub(crate) use self::watch::{WatchedKey, Watches, WatchState, may_touch};

@@ -1,9 +1,9 @@
 //! The commands that a session has queued since `MULTI`.
 
-use quoris_engine::{Args, Prepared, Slot};
+use quoris_engine::{Args, PreparedKey, Slot};
 use quoris_resp::{Span, encode_command};
 
-use crate::turn::{Kind, Request, spans_of};
+use crate::batch::{ItemKind, Request, spans_of};
 
 /// The commands between `MULTI` and `EXEC`.
 #[derive(Default)]
@@ -13,33 +13,33 @@ pub(crate) struct Transaction {
     spans: Vec<Span>,
     queued: Vec<Queued>,
     /// The database chosen by a queued `SELECT`, which applies to the commands after it.
-    pub(crate) selects: Option<u16>,
+    pub(crate) selected_db: Option<u16>,
     /// `CLIENT PAUSE WRITE` applies to at least one command.
-    pub(crate) is_held: bool,
+    pub(crate) pauses_as_write: bool,
     /// At least one write has the `denyoom` flag.
-    pub(crate) needs_room: bool,
+    pub(crate) is_denyoom: bool,
     /// At least one write can allocate much more than the size of its request.
     pub(crate) needs_budget: bool,
-    is_doomed: bool,
+    is_aborted: bool,
     writes: bool,
     reads: bool,
-    asks_node: bool,
+    has_node_command: bool,
     slot: Option<Slot>,
-    has_slots: bool,
+    is_cross_slot: bool,
 }
 
 struct Queued {
     number: u16,
     db: u16,
-    kind: Kind,
-    prepared: Option<Prepared>,
+    kind: ItemKind,
+    prepared: Option<PreparedKey>,
     start: usize,
     first_span: usize,
 }
 
 impl Transaction {
     /// Adds a command, whose first key is in `slot`.
-    pub(crate) fn push(&mut self, request: &Request<'_>, kind: Kind, slot: Option<Slot>) {
+    pub(crate) fn push(&mut self, request: &Request<'_>, kind: ItemKind, slot: Option<Slot>) {
         let (start, first_span) = (self.bytes.len(), self.spans.len());
         if let Some((bytes, spans)) = request.encoded {
             self.bytes.extend_from_slice(bytes);
@@ -50,21 +50,21 @@ impl Transaction {
         }
         let Request { number, db, prepared, .. } = *request;
         self.queued.push(Queued { number, db, kind, prepared, start, first_span });
-        self.writes |= kind == Kind::Write;
-        self.reads |= kind == Kind::Read;
-        self.asks_node |= kind == Kind::Node;
+        self.writes |= kind == ItemKind::Write;
+        self.reads |= kind == ItemKind::Read;
+        self.has_node_command |= kind == ItemKind::Node;
         let other = |slot: Slot| self.slot.is_some_and(|first| first != slot);
-        self.has_slots |= slot.is_some_and(other);
+        self.is_cross_slot |= slot.is_some_and(other);
         self.slot = self.slot.or(slot);
     }
 
     /// Records that a command was rejected, so that `EXEC` fails with `EXECABORT`.
-    pub(crate) fn doom(&mut self) {
-        self.is_doomed = true;
+    pub(crate) fn mark_aborted(&mut self) {
+        self.is_aborted = true;
     }
 
-    pub(crate) fn is_doomed(&self) -> bool {
-        self.is_doomed
+    pub(crate) fn is_aborted(&self) -> bool {
+        self.is_aborted
     }
 
     /// Whether any command writes.
@@ -78,8 +78,8 @@ impl Transaction {
     }
 
     /// Whether it contains a node command, which may change the session's state.
-    pub(crate) fn asks_node(&self) -> bool {
-        self.asks_node
+    pub(crate) fn has_node_command(&self) -> bool {
+        self.has_node_command
     }
 
     /// The slot of the first key.
@@ -88,8 +88,8 @@ impl Transaction {
     }
 
     /// Whether its keys are in more than one slot.
-    pub(crate) fn has_slots(&self) -> bool {
-        self.has_slots
+    pub(crate) fn is_cross_slot(&self) -> bool {
+        self.is_cross_slot
     }
 
     pub(crate) fn len(&self) -> usize {
@@ -104,7 +104,7 @@ impl Transaction {
     }
 
     /// The commands in the order in which they were queued.
-    pub(crate) fn requests(&self) -> impl Iterator<Item = (Kind, Request<'_>)> {
+    pub(crate) fn requests(&self) -> impl Iterator<Item = (ItemKind, Request<'_>)> {
         self.queued.iter().enumerate().map(|(at, queued)| {
             let next = self.queued.get(at + 1);
             let end = next.map_or(self.bytes.len(), |next| next.start);
@@ -112,7 +112,7 @@ impl Transaction {
             let bytes = &self.bytes[queued.start..end];
             let spans = &self.spans[queued.first_span..last_span];
             let request = Request {
-                args: Args::new(bytes, spans).prepared(queued.prepared),
+                args: Args::new(bytes, spans).with_prepared_key(queued.prepared),
                 encoded: Some((bytes, spans)),
                 number: queued.number,
                 db: queued.db,
@@ -127,7 +127,7 @@ impl Transaction {
 mod tests {
     use super::*;
 
-    fn push(transaction: &mut Transaction, line: &str, kind: Kind, slot: u16) {
+    fn push(transaction: &mut Transaction, line: &str, kind: ItemKind, slot: u16) {
         let (mut spans, mut words) = (Vec::new(), Vec::new());
         quoris_resp::split_words(line.as_bytes(), &mut spans, &mut words).expect("words");
         let args = Args::new(&words, &spans);
@@ -136,15 +136,15 @@ mod tests {
     }
 
     #[test]
-    fn commands_come_out_as_they_went_in() {
+    fn queued_commands_round_trip() {
         let mut transaction = Transaction::default();
-        push(&mut transaction, "SET a 1", Kind::Write, 5);
-        push(&mut transaction, "GET a", Kind::Read, 5);
-        assert!(transaction.writes() && !transaction.has_slots());
-        push(&mut transaction, "GET other", Kind::Read, 6);
-        assert!(transaction.has_slots());
+        push(&mut transaction, "SET a 1", ItemKind::Write, 5);
+        push(&mut transaction, "GET a", ItemKind::Read, 5);
+        assert!(transaction.writes() && !transaction.is_cross_slot());
+        push(&mut transaction, "GET other", ItemKind::Read, 6);
+        assert!(transaction.is_cross_slot());
         assert_eq!(transaction.slot(), Slot::new(5));
-        let line = |(_, request): (Kind, Request<'_>)| {
+        let line = |(_, request): (ItemKind, Request<'_>)| {
             let words: Vec<_> = request.args.from(0).map(String::from_utf8_lossy).collect();
             words.join(" ")
         };

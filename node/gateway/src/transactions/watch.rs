@@ -6,10 +6,10 @@ use std::rc::Rc;
 
 use quoris_engine::{Engine, KeyState, Slot};
 
-use crate::gateway::{Audience, Gateway};
+use crate::gateway::{KeyEventConsumer, Gateway};
 use crate::registry::{Keys, Registry};
 use crate::session::Session;
-use crate::turn::Batch;
+use crate::batch::Batch;
 
 /// The watchers of each key.
 #[derive(Default)]
@@ -24,7 +24,7 @@ struct Watcher {
 
 /// One session's watched keys, and whether any has changed.
 #[derive(Debug, Default)]
-pub(crate) struct Watching {
+pub(crate) struct WatchState {
     keys: Vec<WatchedKey>,
     is_changed: bool,
 }
@@ -56,7 +56,7 @@ impl WatchedKey {
     }
 }
 
-impl Watching {
+impl WatchState {
     /// Whether a key is known to have changed.
     pub(crate) fn is_changed(&self) -> bool {
         self.is_changed
@@ -74,7 +74,7 @@ impl Watching {
     }
 
     /// Whether any of the keys has a TTL.
-    pub(crate) fn expires(&self) -> bool {
+    pub(crate) fn has_ttl(&self) -> bool {
         let expires = |state| matches!(state, KeyState::Live { expire_at_ms: Some(_) });
         self.keys.iter().any(|watched| expires(watched.state))
     }
@@ -98,10 +98,10 @@ pub(crate) fn may_touch(batch: &Batch, registry: &Registry, keys: &[WatchedKey])
         }
         let args = batch.args(item);
         if let (Keys::One(word), Some(ready)) = (entry.keys, item.prepared) {
-            let is_it = |watched: &WatchedKey| {
+            let is_match = |watched: &WatchedKey| {
                 watched.slot == ready.slot && *watched.key == args[word as usize]
             };
-            return keys.iter().any(is_it);
+            return keys.iter().any(is_match);
         }
         entry.each_key(&args, |word| keys.iter().any(|watched| *watched.key == args[word]))
     })
@@ -127,7 +127,7 @@ impl Gateway {
                 by_key.insert(key.into(), vec![watcher]);
             }
         }
-        self.hear_of_touched(Audience::Watch, true);
+        self.set_key_event_interest(KeyEventConsumer::Watch, true);
     }
 
     /// `UNWATCH`.
@@ -137,7 +137,7 @@ impl Gateway {
     }
 
     /// Discards the transaction and unwatches all keys.
-    pub(crate) fn leave_transaction(&self, session: &Session) {
+    pub(crate) fn discard_transaction(&self, session: &Session) {
         session.transaction.take();
         self.unwatch(session);
     }
@@ -151,7 +151,7 @@ impl Gateway {
                 by_key.remove(&watched.key);
             }
         }
-        self.hear_of_touched(Audience::Watch, !by_key.is_empty());
+        self.set_key_event_interest(KeyEventConsumer::Watch, !by_key.is_empty());
     }
 
     /// Marks the watchers of a key that an entry has changed.
@@ -201,16 +201,16 @@ impl Gateway {
     }
 
     /// Marks all watchers, when changes may have been missed.
-    pub(crate) fn all_watched_changed(&self) {
+    pub(crate) fn mark_all_watchers(&self) {
         self.watchers(|_| true).iter().for_each(|session| self.mark_changed(session));
     }
 
-    fn watchers(&self, is_meant: impl Fn(&Session) -> bool) -> Vec<Rc<Session>> {
+    fn watchers(&self, is_affected: impl Fn(&Session) -> bool) -> Vec<Rc<Session>> {
         let by_key = self.watches.by_key.borrow();
         let all = by_key.values().flatten().map(|watcher| (watcher.session.id, watcher));
         let all: BTreeMap<u64, &Watcher> = all.collect();
-        let meant = all.into_values().filter(|watcher| is_meant(&watcher.session));
-        meant.map(|watcher| Rc::clone(&watcher.session)).collect()
+        let affected = all.into_values().filter(|watcher| is_affected(&watcher.session));
+        affected.map(|watcher| Rc::clone(&watcher.session)).collect()
     }
 
     /// Makes the session's `EXEC` fail and removes it from the watch table.

@@ -17,26 +17,26 @@ use std::rc::Rc;
 use quoris_engine::CommandError;
 use tokio::sync::watch;
 
-use crate::blocking::End;
+use crate::blocking::UnblockReason;
 use crate::gateway::Gateway;
-use crate::replies;
+use crate::node_error;
 
 /// The upstream master and the progress of replication.
 #[derive(Default)]
 pub(crate) struct Upstream {
     /// The host and port set by `REPLICAOF`.
-    wanted: watch::Sender<Option<(String, u16)>>,
+    master_address: watch::Sender<Option<(String, u16)>>,
     /// `None` if there is no master.
-    pub(crate) link: Cell<Option<Link>>,
+    pub(crate) link: Cell<Option<MasterLink>>,
     /// The offset in the master's stream that has been applied.
     pub(crate) offset: Cell<u64>,
     /// Why the link is down.
-    pub(crate) problem: RefCell<Option<String>>,
+    pub(crate) last_error: RefCell<Option<String>>,
 }
 
 /// The state of the connection to the master.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Link {
+pub(crate) enum MasterLink {
     Down,
     /// A full resync is in progress.
     Syncing,
@@ -52,15 +52,15 @@ impl Upstream {
 
     /// Host and port of the master.
     pub(crate) fn master(&self) -> Option<(String, u16)> {
-        self.wanted.borrow().clone()
+        self.master_address.borrow().clone()
     }
 
     /// Returns the error for a data command that cannot run while this node is a replica.
     #[inline]
-    pub(crate) fn refusal(&self, writes: bool) -> Option<CommandError> {
+    pub(crate) fn rejection(&self, writes: bool) -> Option<CommandError> {
         match self.link.get()? {
-            Link::Syncing => Some(replies::LOADING),
-            Link::Down | Link::Up => writes.then_some(replies::READ_ONLY),
+            MasterLink::Syncing => Some(node_error::LOADING),
+            MasterLink::Down | MasterLink::Up => writes.then_some(node_error::READ_ONLY),
         }
     }
 }
@@ -68,24 +68,24 @@ impl Upstream {
 impl Gateway {
     /// Sets or clears the master. After clearing it, clients may write once [`Upstream::is_on`] is
     /// `false`.
-    pub(crate) fn follow_master(&self, master: Option<(String, u16)>) {
+    pub(crate) fn set_master(&self, master: Option<(String, u16)>) {
         if master.is_some() && !self.upstream.is_on() {
-            self.upstream.link.set(Some(Link::Down));
-            self.end_waits(|_, _| Some(End::Farewell(replies::UNBLOCKED_BY_LOSS)));
+            self.upstream.link.set(Some(MasterLink::Down));
+            self.unblock_clients(|_, _| Some(UnblockReason::ErrorAndClose(node_error::UNBLOCKED_BY_ROLE_CHANGE)));
         }
-        self.upstream.wanted.send_replace(master);
+        self.upstream.master_address.send_replace(master);
     }
 }
 
 /// Replicates from the current master, restarting whenever it changes, until dropped.
 pub(crate) async fn run(gateway: Rc<Gateway>) {
     let upstream = &gateway.upstream;
-    let mut wanted = upstream.wanted.subscribe();
+    let mut master_address = upstream.master_address.subscribe();
     loop {
-        let master = wanted.borrow_and_update().clone();
-        upstream.link.set(master.as_ref().map(|_| Link::Down));
+        let master = master_address.borrow_and_update().clone();
+        upstream.link.set(master.as_ref().map(|_| MasterLink::Down));
         upstream.offset.set(0);
-        upstream.problem.take();
+        upstream.last_error.take();
         let following = async {
             if let Some((host, port)) = master {
                 master::follow(&gateway, &host, port).await;
@@ -94,7 +94,7 @@ pub(crate) async fn run(gateway: Rc<Gateway>) {
         };
         tokio::select! {
             biased;
-            _ = wanted.changed() => {}
+            _ = master_address.changed() => {}
             () = following => {}
         }
     }

@@ -7,34 +7,34 @@
 use std::rc::Rc;
 use std::time::Duration;
 
-use quoris_config::Holder;
+use quoris_config::PrincipalKind;
 use quoris_consensus::ProposeError;
-use quoris_engine::access::Wording;
+use quoris_engine::acl::RuleFormat;
 use quoris_engine::{CommandError, Result};
 use quoris_topology::codec::CHANGE_BYTES_MAX;
-use quoris_topology::{Change, Text, UserChange};
+use quoris_topology::{Change, ByteString, UserChange};
 use tokio::time::{Instant, sleep, timeout_at};
 
-use super::roster::{Roster, in_record};
+use super::table::{AclTable, record_key};
 use crate::gateway::Gateway;
-use crate::replies;
+use crate::node_error;
 
 /// How long to wait for the topology update that explains a refusal.
-const PAUSE: Duration = Duration::from_millis(50);
+const CONFLICT_WAIT: Duration = Duration::from_millis(50);
 
 /// A change to users and roles.
 #[derive(Default)]
 pub(crate) struct Edit {
     /// Entries to create or replace.
-    pub(crate) set: Roster,
+    pub(crate) set: AclTable,
     /// Entries to delete.
-    pub(crate) removed: Vec<(Holder, Vec<u8>)>,
+    pub(crate) removed: Vec<(PrincipalKind, Vec<u8>)>,
 }
 
-enum Told {
-    Agreed,
+enum ProposalResult {
+    Committed,
     /// Another change took this version first.
-    Outrun,
+    Conflict,
 }
 
 /// Commits the change that `edit` computes from the current users, retrying on conflicts.
@@ -51,64 +51,64 @@ pub(crate) async fn change(
     let deadline = Instant::now() + timing.quorum_timeout();
     loop {
         let (version, edit) = (cluster.topology().user_version() + 1, edit(gateway)?);
-        let Some(wanted) = news(gateway, version, &edit) else { return Ok(edit) };
+        let Some(proposal) = diff_record(gateway, version, &edit) else { return Ok(edit) };
         if cluster.awaits_join() {
             gateway.check_membership()?;
         }
-        let told = propose(gateway, &wanted, deadline).await?;
+        let result = propose(gateway, &proposal, deadline).await?;
         wait_for(gateway, version, deadline).await?;
-        if matches!(told, Told::Agreed) {
-            cluster.spread_users(version, Instant::now() + timing.rpc_timeout()).await;
+        if matches!(result, ProposalResult::Committed) {
+            cluster.wait_for_user_version(version, Instant::now() + timing.rpc_timeout()).await;
             return Ok(edit);
         }
     }
 }
 
 /// Returns the topology change for `edit`, or `None` if the record already matches it.
-fn news(gateway: &Gateway, version: u64, edit: &Edit) -> Option<Change> {
+fn diff_record(gateway: &Gateway, version: u64, edit: &Edit) -> Option<Change> {
     let topology = gateway.cluster().topology();
     let record = topology.users();
-    let set = edit.set.describe(Wording::Exact).map(|(name, rules)| (in_record(name), Text(rules)));
-    let is_new = |(name, rules): &(Text, Text)| {
+    let set = edit.set.describe(RuleFormat::Exact).map(|(name, rules)| (record_key(name), ByteString(rules)));
+    let is_new = |(name, rules): &(ByteString, ByteString)| {
         record.is_none_or(|record| record.rules.get(name) != Some(rules))
     };
-    let set: Vec<(Text, Text)> = set.filter(is_new).collect();
-    let removed: Vec<Text> =
-        edit.removed.iter().map(|(holder, name)| in_record((*holder, name))).collect();
+    let set: Vec<(ByteString, ByteString)> = set.filter(is_new).collect();
+    let removed: Vec<ByteString> =
+        edit.removed.iter().map(|(holder, name)| record_key((*holder, name))).collect();
     let is_any = !(set.is_empty() && removed.is_empty());
     is_any.then_some(Change::SetUsers(UserChange { version, set, removed }))
 }
 
-async fn propose(gateway: &Gateway, change: &Change, deadline: Instant) -> Result<Told> {
+async fn propose(gateway: &Gateway, change: &Change, deadline: Instant) -> Result<ProposalResult> {
     if change.encode().len() > CHANGE_BYTES_MAX {
         return Err(CommandError::text(format!(
             "ERR an ACL change must not exceed {CHANGE_BYTES_MAX} bytes"
         )));
     }
     let cluster = gateway.cluster();
-    let (mut is_open, Change::SetUsers(UserChange { version, .. })) = (false, change) else {
+    let (mut is_in_doubt, Change::SetUsers(UserChange { version, .. })) = (false, change) else {
         unreachable!("only ACL changes are proposed here");
     };
     let mut backoff = cluster.retry_backoff();
     loop {
         // Proposing the same change twice is harmless, because it is idempotent.
         match cluster.propose(change).await {
-            Ok(()) => return Ok(Told::Agreed),
+            Ok(()) => return Ok(ProposalResult::Committed),
             Err(ProposeError::Refused(reason)) => {
-                let is_late = |gateway: &Gateway| has(gateway, *version);
+                let is_superseded = |gateway: &Gateway| has_version(gateway, *version);
                 // The rejection may arrive before the conflicting change has been applied locally.
-                let heard = timeout_at(Instant::now() + PAUSE, until(gateway, is_late)).await;
+                let applied = timeout_at(Instant::now() + CONFLICT_WAIT, until(gateway, is_superseded)).await;
                 let reason = String::from_utf8_lossy(&reason);
-                if heard.is_ok() || reason.starts_with("ACL version conflict") {
-                    return Ok(Told::Outrun);
+                if applied.is_ok() || reason.starts_with("ACL version conflict") {
+                    return Ok(ProposalResult::Conflict);
                 }
                 return Err(CommandError::text(format!("ERR {reason}")));
             }
             Err(ProposeError::NotAppended { .. }) => {}
-            Err(ProposeError::Unknown) => is_open = true,
+            Err(ProposeError::Unknown) => is_in_doubt = true,
         }
         if Instant::now() >= deadline {
-            return Err(if is_open { replies::USERS_IN_DOUBT } else { replies::USERS_NOT_AGREED });
+            return Err(if is_in_doubt { node_error::ACL_OUTCOME_UNKNOWN } else { node_error::ACL_NOT_COMMITTED });
         }
         sleep(backoff.next_delay()).await;
     }
@@ -116,17 +116,17 @@ async fn propose(gateway: &Gateway, change: &Change, deadline: Instant) -> Resul
 
 /// Waits until this node has applied `version` of the user record.
 async fn wait_for(gateway: &Gateway, version: u64, deadline: Instant) -> Result {
-    let heard = timeout_at(deadline, until(gateway, |gateway| has(gateway, version))).await;
-    heard.map_err(|_| replies::USERS_IN_DOUBT)
+    let applied = timeout_at(deadline, until(gateway, |gateway| has_version(gateway, version))).await;
+    applied.map_err(|_| node_error::ACL_OUTCOME_UNKNOWN)
 }
 
-fn has(gateway: &Gateway, version: u64) -> bool {
+fn has_version(gateway: &Gateway, version: u64) -> bool {
     gateway.cluster().topology().user_version() >= version
 }
 
-async fn until(gateway: &Gateway, is_so: impl Fn(&Gateway) -> bool) {
+async fn until(gateway: &Gateway, condition: impl Fn(&Gateway) -> bool) {
     let mut changes = gateway.cluster().changes();
-    while !is_so(gateway) {
+    while !condition(gateway) {
         if changes.changed().await.is_err() {
             std::future::pending::<()>().await;
         }

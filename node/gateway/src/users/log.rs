@@ -4,9 +4,9 @@ use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
 
 /// Identical denials within this interval are merged into one record.
-const TOGETHER_MS: u64 = 60_000;
+const MERGE_WINDOW_MS: u64 = 60_000;
 /// Number of recent records that are searched for a match.
-const LOOKED_AT: usize = 10;
+const MERGE_CANDIDATES: usize = 10;
 
 /// The cause of a denial.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -71,30 +71,30 @@ pub(crate) struct Log {
 
 impl Log {
     /// Adds a denial, assigning its ID, and keeps at most `limit` records.
-    pub(crate) fn note(&self, record: Record, most: usize) {
+    pub(crate) fn add(&self, record: Record, limit: usize) {
         let mut records = self.records.borrow_mut();
         let is_alike = |known: &Record| {
             let (one, other) = (known, &record);
             (one.reason, one.context, &one.object, &one.user)
                 == (other.reason, other.context, &other.object, &other.user)
-                && other.updated_ms.abs_diff(one.updated_ms) <= TOGETHER_MS
+                && other.updated_ms.abs_diff(one.updated_ms) <= MERGE_WINDOW_MS
         };
-        let alike = records.iter().take(LOOKED_AT).position(is_alike);
+        let alike = records.iter().take(MERGE_CANDIDATES).position(is_alike);
         if let Some(mut known) = alike.and_then(|at| records.remove(at)) {
             known.count += 1;
             (known.client, known.updated_ms) = (record.client, record.updated_ms);
             records.push_front(known);
-        } else if most > 0 {
+        } else if limit > 0 {
             let id = self.next_id.get();
             self.next_id.set(id + 1);
             records.push_front(Record { id, ..record });
         }
-        records.truncate(most);
+        records.truncate(limit);
     }
 
     /// Returns up to `limit` of the newest records.
-    pub(crate) fn latest(&self, most: usize) -> Vec<Record> {
-        self.records.borrow().iter().take(most).cloned().collect()
+    pub(crate) fn latest(&self, limit: usize) -> Vec<Record> {
+        self.records.borrow().iter().take(limit).cloned().collect()
     }
 
     pub(crate) fn reset(&self) {
@@ -121,10 +121,10 @@ mod tests {
     }
 
     #[test]
-    fn what_is_alike_counts_as_one_for_a_minute() {
+    fn identical_denials_merge_within_a_minute() {
         let log = Log::default();
         for (object, at_ms) in [("a", 0), ("b", 1), ("a", 2), ("a", 70_000)] {
-            log.note(record(object, at_ms), 9);
+            log.add(record(object, at_ms), 9);
         }
         let seen: Vec<_> = log
             .latest(9)
@@ -144,11 +144,11 @@ mod tests {
     fn only_the_newest_are_kept() {
         let log = Log::default();
         for at_ms in 0..5 {
-            log.note(record(&at_ms.to_string(), at_ms), 2);
+            log.add(record(&at_ms.to_string(), at_ms), 2);
         }
         let ids = |log: &Log| log.latest(9).iter().map(|one| one.id).collect::<Vec<_>>();
         assert_eq!(ids(&log), [4, 3]);
-        log.note(record("x", 9), 0);
+        log.add(record("x", 9), 0);
         assert!(ids(&log).is_empty());
     }
 }

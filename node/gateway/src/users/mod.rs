@@ -21,10 +21,10 @@
 
 mod change;
 mod log;
-mod own;
-mod rights;
+mod local;
+mod checks;
 mod role;
-mod roster;
+mod table;
 mod user;
 
 use std::cell::{Ref, RefCell};
@@ -36,24 +36,24 @@ use quoris_config::Config;
 
 pub(crate) use self::change::{Edit, change};
 pub(crate) use self::log::{Context, Log, Reason};
-pub use self::own::BadUsers;
-pub(crate) use self::own::read_file;
+pub use self::local::AclConfigError;
+pub(crate) use self::local::read_file;
 pub(crate) use self::role::Role;
-pub(crate) use self::roster::Roster;
-use self::roster::of_record;
-pub(crate) use self::user::{DEFAULT, RIGHTS_OF_SCRIPTS, Terms, User, Wrong};
+pub(crate) use self::table::AclTable;
+use self::table::parse_record_key;
+pub(crate) use self::user::{DEFAULT, SCRIPT_USER_COMMAND, RuleContext, User, RuleError};
 use crate::gateway::Gateway;
 use crate::pubsub::Hub;
 use crate::registry::Registry;
-use crate::session::{Hold, Session};
+use crate::session::{ParkReason, Session};
 
 /// The ACL state of this node.
 pub(crate) struct Users {
-    in_force: RefCell<Roster>,
+    effective: RefCell<AclTable>,
     /// From this node's configuration.
-    own: Roster,
+    local: AclTable,
     /// Parsed from `record`.
-    agreed: RefCell<Roster>,
+    replicated: RefCell<AclTable>,
     /// The topology's user record that was applied last.
     record: RefCell<Arc<quoris_topology::Users>>,
     pub(crate) log: Log,
@@ -64,20 +64,20 @@ impl Users {
     ///
     /// # Errors
     /// Fails if the configuration or the ACL file is invalid.
-    pub(crate) fn new(config: &Config, registry: &Registry) -> Result<Self, BadUsers> {
+    pub(crate) fn new(config: &Config, registry: &Registry) -> Result<Self, AclConfigError> {
         let users = Users {
-            in_force: RefCell::default(),
-            own: own::read(config, registry.catalogue())?,
-            agreed: RefCell::default(),
+            effective: RefCell::default(),
+            local: local::read(config, registry.catalogue())?,
+            replicated: RefCell::default(),
             record: RefCell::default(),
             log: Log::default(),
         };
-        users.put_in_force(registry);
+        users.rebuild_effective(registry);
         Ok(users)
     }
 
     pub(crate) fn get(&self, name: &[u8]) -> Option<Rc<User>> {
-        self.roster().users.get(name).cloned()
+        self.acl_table().users.get(name).cloned()
     }
 
     /// Returns the `default` user, which new connections start as.
@@ -86,8 +86,8 @@ impl Users {
     }
 
     /// Returns the effective users and roles.
-    pub(crate) fn roster(&self) -> Ref<'_, Roster> {
-        self.in_force.borrow()
+    pub(crate) fn acl_table(&self) -> Ref<'_, AclTable> {
+        self.effective.borrow()
     }
 
     /// The version of the cluster's user record that is in force; 0 if there is none.
@@ -96,84 +96,84 @@ impl Users {
     }
 
     /// Whether any user has been configured, apart from the default user's `requirepass`.
-    pub(crate) fn are_told(&self, config: &Config) -> bool {
+    pub(crate) fn has_configured_users(&self, config: &Config) -> bool {
         self.record.borrow().version > 0 || !config.users().is_empty()
     }
 
     /// Parses the entries that changed in the topology's user record.
-    fn read(&self, record: &Arc<quoris_topology::Users>, terms: Terms<'_>) {
-        let terms = Terms { skips_unknown: true, ..terms };
-        let (before, mut agreed) =
-            (self.record.replace(Arc::clone(record)), self.agreed.borrow_mut());
-        let gone = before.rules.keys().filter(|name| !record.rules.contains_key(name));
-        gone.for_each(|name| agreed.remove(of_record(name)));
-        let news =
+    fn apply_record(&self, record: &Arc<quoris_topology::Users>, context: RuleContext<'_>) {
+        let context = RuleContext { skips_unknown: true, ..context };
+        let (before, mut replicated) =
+            (self.record.replace(Arc::clone(record)), self.replicated.borrow_mut());
+        let removed = before.rules.keys().filter(|name| !record.rules.contains_key(name));
+        removed.for_each(|name| replicated.remove(parse_record_key(name)));
+        let changed =
             record.rules.iter().filter(|(name, rules)| before.rules.get(name) != Some(rules));
-        for (name, rules) in news {
-            let (holder, name) = of_record(name);
+        for (name, rules) in changed {
+            let (holder, name) = parse_record_key(name);
             if let Err(wrong) =
-                agreed.add((holder, name), rules.0.split(|byte| *byte == b' '), terms)
+                replicated.add((holder, name), rules.0.split(|byte| *byte == b' '), context)
             {
                 let (shown, wrong) = (name.escape_ascii(), wrong.explain(holder));
                 tracing::error!(name = %shown, error = %wrong, "invalid ACL rules; denying all access");
                 // This fails too if the name itself is invalid, and then it stays undefined.
-                let _ = agreed.add((holder, name), [], terms);
+                let _ = replicated.add((holder, name), [], context);
             }
         }
     }
 
     /// Recomputes the effective table: the replicated entries override the local ones.
-    fn put_in_force(&self, registry: &Registry) {
-        let (mut all, agreed) = (self.own.clone(), self.agreed.borrow().clone());
-        for gone in self.record.borrow().removed.iter().filter(|gone| gone.0 != DEFAULT) {
-            all.remove(of_record(gone));
+    fn rebuild_effective(&self, registry: &Registry) {
+        let (mut all, replicated) = (self.local.clone(), self.replicated.borrow().clone());
+        for removed in self.record.borrow().removed.iter().filter(|removed| removed.0 != DEFAULT) {
+            all.remove(parse_record_key(removed));
         }
-        all.roles.extend(agreed.roles);
-        all.users.extend(agreed.users);
+        all.roles.extend(replicated.roles);
+        all.users.extend(replicated.users);
         for user in all.users.values_mut() {
-            *user = Rc::new(user.in_force(&all.roles, registry));
+            *user = Rc::new(user.resolve(&all.roles, registry));
         }
-        self.in_force.replace(all);
+        self.effective.replace(all);
     }
 }
 
 impl Gateway {
     /// Returns the context for parsing ACL rules on this node.
-    pub(crate) fn terms(&self) -> Terms<'_> {
+    pub(crate) fn rule_context(&self) -> RuleContext<'_> {
         let all_channels = self.config.borrow().acl_pubsub_default();
-        Terms::new(self.registry.catalogue(), all_channels)
+        RuleContext::new(self.registry.catalogue(), all_channels)
     }
 
     /// Whether protected mode refuses `peer`: it is remote and the default user has no password.
     pub(crate) fn protected_mode_denies(&self, peer: IpAddr) -> bool {
         self.config.borrow().protected_mode()
-            && self.users.default().admits_all()
+            && self.users.default().is_passwordless()
             && !peer.to_canonical().is_loopback()
     }
 
     /// Sets a new or reset connection to the default user.
-    pub(crate) fn greet(&self, session: &Session) {
-        session.assume(self.users.default(), false);
+    pub(crate) fn assign_default_user(&self, session: &Session) {
+        session.set_user(self.users.default(), false);
     }
 
     /// Authenticates a client as the user named in its certificate. As in Redis, the client stays
     /// the default user if no such user is enabled.
-    pub(crate) fn greet_by_name(&self, session: &Session, name: Vec<u8>) {
-        if let Some(user) = self.users.get(&name).filter(|user| user.is_on) {
-            return session.assume(user, true);
+    pub(crate) fn authenticate_by_certificate(&self, session: &Session, name: Vec<u8>) {
+        if let Some(user) = self.users.get(&name).filter(|user| user.is_enabled) {
+            return session.set_user(user, true);
         }
-        self.note_refusal(session, Reason::Auth, Context::TopLevel, (b"tls-cert".to_vec(), name));
+        self.log_denial(session, Reason::Auth, Context::TopLevel, (b"tls-cert".to_vec(), name));
     }
 
     /// Applies the topology's user record if it has changed.
-    pub(crate) fn follow_users(&self) {
+    pub(crate) fn sync_users(&self) {
         let topology = self.cluster().topology();
         let known = self.users.record.borrow().version;
         let Some(record) = topology.users().filter(|record| record.version != known) else {
             return;
         };
-        self.users.read(record, self.terms());
-        self.users.put_in_force(&self.registry);
+        self.users.apply_record(record, self.rule_context());
+        self.users.rebuild_effective(&self.registry);
         self.apply_users();
     }
 
@@ -188,34 +188,34 @@ impl Gateway {
                     if !session.authenticated.get()
                         && self.protected_mode_denies(session.peer.ip()) =>
                 {
-                    dismiss(&session);
+                    revoke_access(&session);
                 }
                 Some(user) => {
-                    session.assume(user, session.authenticated.get());
+                    session.set_user(user, session.authenticated.get());
                     check_subscriptions(&session);
                 }
-                None => dismiss(&session),
+                None => revoke_access(&session),
             }
         }
-        self.end_denied_waits();
+        self.unblock_denied_clients();
     }
 }
 
 /// Disconnects a client that is subscribed to a channel it may no longer access.
 pub(crate) fn check_subscriptions(session: &Session) {
     let user = session.user();
-    if user.is_some_and(|user| !Hub::may_stay(session, &user.rights)) {
-        dismiss(session);
+    if user.is_some_and(|user| !Hub::allows_subscriptions(session, &user.permissions)) {
+        revoke_access(session);
     }
 }
 
 /// Closes a client's connection after an ACL change. An asynchronous command in progress, which may
 /// be the change itself, still gets its reply.
-fn dismiss(session: &Session) {
+fn revoke_access(session: &Session) {
     session.authenticated.set(false);
-    session.is_free.set(false);
-    if session.hold() == Hold::Later {
-        session.is_dismissed.set(true);
+    session.acl_unrestricted.set(false);
+    if session.park_reason() == ParkReason::AsyncCommand {
+        session.user_deleted.set(true);
     } else {
         session.kill();
     }

@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-use quoris_engine::access::Rights;
+use quoris_engine::acl::Permissions;
 
-use super::user::{Terms, Wrong, joined};
+use super::user::{RuleContext, RuleError, join_selectors};
 
 /// Roles by name.
 pub(crate) type Roles = BTreeMap<Vec<u8>, Role>;
@@ -13,7 +13,7 @@ pub(crate) type Roles = BTreeMap<Vec<u8>, Role>;
 #[derive(Clone, Debug)]
 pub(crate) struct Role {
     pub(crate) name: Vec<u8>,
-    pub(crate) rights: Rc<Rights>,
+    pub(crate) permissions: Rc<Permissions>,
 }
 
 impl Role {
@@ -21,17 +21,17 @@ impl Role {
     ///
     /// # Errors
     /// Fails if the name could not be parsed back from an ACL file or a list of roles.
-    pub(crate) fn new(name: &[u8], terms: Terms<'_>) -> Result<Self, Wrong> {
+    pub(crate) fn new(name: &[u8], context: RuleContext<'_>) -> Result<Self, RuleError> {
         if name.is_empty() {
-            Err(Wrong::Name("Role names can't be empty"))
+            Err(RuleError::Name("Role names can't be empty"))
         } else if !name.iter().all(u8::is_ascii_graphic) {
-            Err(Wrong::Name("Role names can only contain printable ASCII characters"))
+            Err(RuleError::Name("Role names can only contain printable ASCII characters"))
         } else if name.contains(&b',') {
-            Err(Wrong::Name("Role names can't contain commas"))
+            Err(RuleError::Name("Role names can't contain commas"))
         } else if name.iter().any(|byte| matches!(byte, b'"' | b'\'' | b'\\')) {
-            Err(Wrong::Name("Role names can't contain quotes or backslashes"))
+            Err(RuleError::Name("Role names can't contain quotes or backslashes"))
         } else {
-            Ok(Role { name: name.to_vec(), rights: Rc::new(Rights::new(terms.all_channels)) })
+            Ok(Role { name: name.to_vec(), permissions: Rc::new(Permissions::new(context.all_channels)) })
         }
     }
 
@@ -42,12 +42,12 @@ impl Role {
     pub(crate) fn with<'a>(
         mut self,
         rules: impl IntoIterator<Item = &'a [u8]>,
-        terms: Terms<'_>,
-    ) -> Result<Self, Wrong> {
-        let rights = Rc::make_mut(&mut self.rights);
-        for rule in joined(rules)?.into_iter().filter(|rule| !rule.is_empty()) {
-            let applied = rights.apply(&rule, terms.catalogue, terms.all_channels);
-            applied.or_else(|mistake| terms.judge(rule, mistake))?;
+        context: RuleContext<'_>,
+    ) -> Result<Self, RuleError> {
+        let permissions = Rc::make_mut(&mut self.permissions);
+        for rule in join_selectors(rules)?.into_iter().filter(|rule| !rule.is_empty()) {
+            let applied = permissions.apply(&rule, context.catalogue, context.all_channels);
+            applied.or_else(|error| context.check_error(rule, error))?;
         }
         Ok(self)
     }

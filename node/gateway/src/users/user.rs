@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use std::fmt::Write as _;
 use std::rc::Rc;
 
-use quoris_config::Holder;
-use quoris_engine::access::{Catalogue, Mistake, Rights, Wording};
+use quoris_config::PrincipalKind;
+use quoris_engine::acl::{CommandCatalog, AclParseError, Permissions, RuleFormat};
 use quoris_resp::encode_command;
 use sha2::{Digest as _, Sha256};
 use subtle::ConstantTimeEq as _;
@@ -18,7 +18,7 @@ use crate::registry::Registry;
 pub(crate) const DEFAULT: &[u8] = b"default";
 /// The internal command that precedes scripts in a log entry and sets their user. Without arguments
 /// it means unrestricted.
-pub(crate) const RIGHTS_OF_SCRIPTS: &[u8] = b"quoris.user";
+pub(crate) const SCRIPT_USER_COMMAND: &[u8] = b"quoris.user";
 /// Prefix of the rule that assigns roles.
 const ROLES: &[u8] = b"role=";
 /// Length of a password's SHA-256 digest in hex digits.
@@ -28,69 +28,69 @@ const DIGEST_LEN: usize = 64;
 pub(crate) struct User {
     pub(crate) name: Vec<u8>,
     /// The user is enabled.
-    pub(crate) is_on: bool,
+    pub(crate) is_enabled: bool,
     /// `nopass`: any password is accepted.
-    pub(crate) needs_none: bool,
+    pub(crate) nopass: bool,
     /// `skip-sanitize-payload`.
     skips_sanitizing: bool,
     /// SHA-256 digests, in hexadecimal.
     passwords: Vec<String>,
     /// Permissions from its own rules.
-    pub(crate) own_rights: Rc<Rights>,
+    pub(crate) own_permissions: Rc<Permissions>,
     /// The names of its roles.
     pub(crate) roles: Vec<Vec<u8>>,
     /// Permissions from its rules and roles together, set by [`User::resolve`].
-    pub(crate) rights: Rc<Rights>,
+    pub(crate) permissions: Rc<Permissions>,
     /// `permissions` without the renamed commands.
-    pub(crate) script_rights: Rc<Rights>,
+    pub(crate) script_permissions: Rc<Permissions>,
     /// Cache for [`User::script_user_command`].
-    before_scripts: OnceCell<Vec<u8>>,
+    script_user_command: OnceCell<Vec<u8>>,
 }
 
 /// The context for parsing ACL rules.
 #[derive(Clone, Copy)]
-pub(crate) struct Terms<'a> {
-    pub(crate) catalogue: &'a Catalogue,
+pub(crate) struct RuleContext<'a> {
+    pub(crate) catalogue: &'a CommandCatalog,
     /// `acl-pubsub-default`
     pub(super) all_channels: bool,
     /// Ignore rules about unknown commands, which a newer release may have written.
     pub(super) skips_unknown: bool,
 }
 
-impl<'a> Terms<'a> {
-    pub(super) fn new(catalogue: &'a Catalogue, all_channels: bool) -> Self {
-        Terms { catalogue, all_channels, skips_unknown: false }
+impl<'a> RuleContext<'a> {
+    pub(super) fn new(catalogue: &'a CommandCatalog, all_channels: bool) -> Self {
+        RuleContext { catalogue, all_channels, skips_unknown: false }
     }
 
     /// Turns a parse error into a [`RuleError`], unless it is an unknown command that should be
     /// ignored.
-    pub(super) fn judge(self, rule: Vec<u8>, mistake: Mistake) -> Result<(), Wrong> {
-        let is_skipped = self.skips_unknown && mistake == Mistake::Unknown;
-        if is_skipped { Ok(()) } else { Err(Wrong::Rule(rule, mistake)) }
+    pub(super) fn check_error(self, rule: Vec<u8>, cause: AclParseError) -> Result<(), RuleError> {
+        let is_skipped = self.skips_unknown && cause == AclParseError::Unknown;
+        if is_skipped { Ok(()) } else { Err(RuleError::Rule(rule, cause)) }
     }
 }
 
 /// An error in a list of ACL rules.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Wrong {
+pub(crate) enum RuleError {
     /// The invalid rule and the reason.
-    Rule(Vec<u8>, Mistake),
+    Rule(Vec<u8>, AclParseError),
     /// The rule that opens an unclosed parenthesis.
     Unmatched(Vec<u8>),
     /// Why the name is invalid.
     Name(&'static str),
 }
 
-impl Wrong {
+impl RuleError {
     /// Formats the error as `ACL SETUSER` or `ACL SETROLE` reports it.
-    pub(crate) fn explain(&self, holder: Holder) -> String {
+    pub(crate) fn explain(&self, holder: PrincipalKind) -> String {
         let shown = |rule: &[u8]| String::from_utf8_lossy(rule).into_owned();
         match self {
-            Self::Rule(rule, mistake) => {
-                let holder = holder.word().to_ascii_uppercase();
-                format!("Error in ACL SET{holder} modifier '{}': {mistake}", shown(rule))
+            Self::Rule(rule, cause) => {
+                let holder = holder.keyword().to_ascii_uppercase();
+                format!("Error in ACL SET{holder} modifier '{}': {cause}", shown(rule))
             }
-            Self::Name(problem) => (*problem).to_owned(),
+            Self::Name(error) => (*error).to_owned(),
             Self::Unmatched(rule) => {
                 format!("Unmatched parenthesis in acl selector starting at '{}'.", shown(rule))
             }
@@ -100,26 +100,26 @@ impl Wrong {
 
 impl User {
     /// Creates a disabled user without permissions.
-    pub(crate) fn new(name: &[u8], terms: Terms<'_>) -> Self {
-        let rights = Rc::new(Rights::new(terms.all_channels));
+    pub(crate) fn new(name: &[u8], context: RuleContext<'_>) -> Self {
+        let permissions = Rc::new(Permissions::new(context.all_channels));
         User {
             name: name.to_vec(),
-            is_on: false,
-            needs_none: false,
+            is_enabled: false,
+            nopass: false,
             skips_sanitizing: false,
             passwords: Vec::new(),
-            own_rights: Rc::clone(&rights),
+            own_permissions: Rc::clone(&permissions),
             roles: Vec::new(),
-            script_rights: Rc::clone(&rights),
-            rights,
-            before_scripts: OnceCell::new(),
+            script_permissions: Rc::clone(&permissions),
+            permissions,
+            script_user_command: OnceCell::new(),
         }
     }
 
     /// Returns the default user's initial state: enabled, without a password, and unrestricted.
-    pub(crate) fn open(terms: Terms<'_>) -> Self {
+    pub(crate) fn initial_default(context: RuleContext<'_>) -> Self {
         let rules: [&[u8]; 5] = [b"+@all", b"~*", b"&*", b"on", b"nopass"];
-        let user = User::new(DEFAULT, terms).with(rules, terms);
+        let user = User::new(DEFAULT, context).with(rules, context);
         user.expect("the built-in rules are valid")
     }
 
@@ -130,37 +130,37 @@ impl User {
     pub(crate) fn with<'a>(
         &self,
         rules: impl IntoIterator<Item = &'a [u8]>,
-        terms: Terms<'_>,
-    ) -> Result<Self, Wrong> {
-        let (mut user, mut rights) = (self.clone(), Rights::clone(&self.own_rights));
-        for rule in joined(rules)? {
-            user.apply(&rule, &mut rights, terms).or_else(|mistake| terms.judge(rule, mistake))?;
+        context: RuleContext<'_>,
+    ) -> Result<Self, RuleError> {
+        let (mut user, mut permissions) = (self.clone(), Permissions::clone(&self.own_permissions));
+        for rule in join_selectors(rules)? {
+            user.apply(&rule, &mut permissions, context).or_else(|cause| context.check_error(rule, cause))?;
         }
-        user.own_rights = Rc::new(rights);
+        user.own_permissions = Rc::new(permissions);
         Ok(user)
     }
 
     /// Returns a copy that includes the permissions of its roles. Its scripts may not call renamed
     /// commands: replicas run them too, and know the permissions but not this node's renames.
-    pub(super) fn in_force(&self, roles: &Roles, registry: &Registry) -> Self {
-        let mut rights = Rc::clone(&self.own_rights);
+    pub(super) fn resolve(&self, roles: &Roles, registry: &Registry) -> Self {
+        let mut permissions = Rc::clone(&self.own_permissions);
         for role in self.roles.iter().filter_map(|name| roles.get(name)) {
-            Rc::make_mut(&mut rights).extend(&role.rights);
+            Rc::make_mut(&mut permissions).extend(&role.permissions);
         }
-        let mut script_rights = Rc::clone(&rights);
+        let mut script_permissions = Rc::clone(&permissions);
         for command in registry.renamed.commands() {
-            Rc::make_mut(&mut script_rights).forbid(command, registry.catalogue());
+            Rc::make_mut(&mut script_permissions).forbid(command, registry.catalogue());
         }
-        User { rights, script_rights, before_scripts: OnceCell::new(), ..self.clone() }
+        User { permissions, script_permissions, script_user_command: OnceCell::new(), ..self.clone() }
     }
 
     /// Looks up the user's roles in `roles`.
     ///
     /// # Errors
     /// Fails if one does not exist.
-    pub(crate) fn roles_among(&self, roles: &Roles) -> Result<Vec<Role>, Wrong> {
+    pub(crate) fn roles_among(&self, roles: &Roles) -> Result<Vec<Role>, RuleError> {
         let found = self.roles.iter().map(|name| roles.get(name).cloned());
-        let missing = || Wrong::Rule(self.rule_of_roles(), Mistake::NoSuchRole);
+        let missing = || RuleError::Rule(self.rule_of_roles(), AclParseError::NoSuchRole);
         found.collect::<Option<_>>().ok_or_else(missing)
     }
 
@@ -170,89 +170,89 @@ impl User {
 
     /// Returns the encoded internal command that gives every replica the permissions for this
     /// user's scripts.
-    pub(crate) fn before_scripts(&self, catalogue: &Catalogue) -> &[u8] {
-        self.before_scripts.get_or_init(|| {
-            let (mut bytes, selectors) = (Vec::new(), self.script_rights.spell_out(catalogue));
-            let words = [RIGHTS_OF_SCRIPTS, &self.name].into_iter();
+    pub(crate) fn script_user_command(&self, catalogue: &CommandCatalog) -> &[u8] {
+        self.script_user_command.get_or_init(|| {
+            let (mut bytes, selectors) = (Vec::new(), self.script_permissions.encode(catalogue));
+            let words = [SCRIPT_USER_COMMAND, &self.name].into_iter();
             let words = words.chain(selectors.iter().map(Vec::as_slice)).collect::<Vec<_>>();
             encode_command(&mut bytes, words.into_iter());
             bytes
         })
     }
 
-    fn apply(&mut self, rule: &[u8], rights: &mut Rights, terms: Terms<'_>) -> Result<(), Mistake> {
+    fn apply(&mut self, rule: &[u8], permissions: &mut Permissions, context: RuleContext<'_>) -> Result<(), AclParseError> {
         match rule.to_ascii_lowercase().as_slice() {
             b"" => {}
-            b"on" => self.is_on = true,
-            b"off" => self.is_on = false,
+            b"on" => self.is_enabled = true,
+            b"off" => self.is_enabled = false,
             b"skip-sanitize-payload" => self.skips_sanitizing = true,
             b"sanitize-payload" => self.skips_sanitizing = false,
-            b"nopass" => (self.needs_none, self.passwords) = (true, Vec::new()),
-            b"resetpass" => (self.needs_none, self.passwords) = (false, Vec::new()),
+            b"nopass" => (self.nopass, self.passwords) = (true, Vec::new()),
+            b"resetpass" => (self.nopass, self.passwords) = (false, Vec::new()),
             b"resetroles" => self.roles.clear(),
             lower if lower.starts_with(ROLES) => self.roles = names_in(&rule[ROLES.len()..])?,
             b"reset" => {
-                *self = User::new(&self.name, terms);
-                *rights = Rights::new(terms.all_channels);
+                *self = User::new(&self.name, context);
+                *permissions = Permissions::new(context.all_channels);
             }
             [b'>' | b'#', ..] => {
                 let digest = digest_in(rule)?;
                 if !self.passwords.contains(&digest) {
                     self.passwords.push(digest);
                 }
-                self.needs_none = false;
+                self.nopass = false;
             }
             [b'<' | b'!', ..] => {
                 let digest = digest_in(rule)?;
                 let at = self.passwords.iter().position(|known| *known == digest);
-                self.passwords.remove(at.ok_or(Mistake::NoSuchPassword)?);
+                self.passwords.remove(at.ok_or(AclParseError::NoSuchPassword)?);
             }
-            _ => rights.apply(rule, terms.catalogue, terms.all_channels)?,
+            _ => permissions.apply(rule, context.catalogue, context.all_channels)?,
         }
         Ok(())
     }
 
     /// Whether both share the same resolved permissions, so nothing can have changed between them.
     pub(super) fn is_same(&self, other: &User) -> bool {
-        Rc::ptr_eq(&self.rights, &other.rights)
+        Rc::ptr_eq(&self.permissions, &other.permissions)
     }
 
     /// Whether both have the same rules.
-    pub(crate) fn is_like(&self, other: &User) -> bool {
-        self.describe(Wording::Exact) == other.describe(Wording::Exact)
+    pub(crate) fn has_same_rules(&self, other: &User) -> bool {
+        self.describe(RuleFormat::Exact) == other.describe(RuleFormat::Exact)
     }
 
     /// Whether the user is enabled and accepts `password`.
-    pub(crate) fn admits(&self, password: &[u8]) -> bool {
+    pub(crate) fn accepts_password(&self, password: &[u8]) -> bool {
         // Compare digests in constant time, so that timing reveals nothing, not even a password's
         // length.
         let given = digest(password);
         let is_known = |known: &String| bool::from(known.as_bytes().ct_eq(given.as_bytes()));
-        self.is_on && (self.needs_none || self.passwords.iter().any(is_known))
+        self.is_enabled && (self.nopass || self.passwords.iter().any(is_known))
     }
 
     pub(crate) fn is_unlimited(&self) -> bool {
-        self.rights.is_unlimited()
+        self.permissions.is_unlimited()
     }
 
     /// Whether the user is enabled and needs no password.
-    pub(crate) fn admits_all(&self) -> bool {
-        self.is_on && self.needs_none
+    pub(crate) fn is_passwordless(&self) -> bool {
+        self.is_enabled && self.nopass
     }
 
     /// Returns the flags that `ACL GETUSER` reports.
     pub(crate) fn flags(&self) -> impl Iterator<Item = &'static str> {
         let payload =
             if self.skips_sanitizing { "skip-sanitize-payload" } else { "sanitize-payload" };
-        let state = if self.is_on { "on" } else { "off" };
-        let nopass = self.needs_none.then_some("nopass");
+        let state = if self.is_enabled { "on" } else { "off" };
+        let nopass = self.nopass.then_some("nopass");
         std::iter::once(state).chain(nopass).chain(std::iter::once(payload))
     }
 
     /// For each password, 64 hex digits that prove knowledge of it for `context` without revealing it.
     /// Empty if the user is disabled.
     pub(crate) fn password_proofs(&self, context: &[u8]) -> Vec<String> {
-        let passwords = self.passwords.iter().filter(|_| self.is_on);
+        let passwords = self.passwords.iter().filter(|_| self.is_enabled);
         passwords.map(|known| digest(&[context, known.as_bytes()].concat())).collect()
     }
 
@@ -262,14 +262,14 @@ impl User {
     }
 
     /// Returns the rules that recreate this user.
-    pub(crate) fn describe(&self, wording: Wording) -> Vec<u8> {
+    pub(crate) fn describe(&self, wording: RuleFormat) -> Vec<u8> {
         let mut text = self.flags().collect::<Vec<_>>().join(" ").into_bytes();
         for digest in &self.passwords {
             text.extend_from_slice(b" #");
             text.extend_from_slice(digest.as_bytes());
         }
         text.push(b' ');
-        text.extend(self.own_rights.describe(wording));
+        text.extend(self.own_permissions.describe(wording));
         if !self.roles.is_empty() {
             text.push(b' ');
             text.extend(self.rule_of_roles());
@@ -279,7 +279,7 @@ impl User {
 }
 
 /// Joins the arguments of each parenthesized selector into one rule.
-pub(super) fn joined<'a>(rules: impl IntoIterator<Item = &'a [u8]>) -> Result<Vec<Vec<u8>>, Wrong> {
+pub(super) fn join_selectors<'a>(rules: impl IntoIterator<Item = &'a [u8]>) -> Result<Vec<Vec<u8>>, RuleError> {
     let mut whole = Vec::new();
     let mut open: Option<(Vec<u8>, Vec<u8>)> = None;
     for rule in rules {
@@ -297,27 +297,27 @@ pub(super) fn joined<'a>(rules: impl IntoIterator<Item = &'a [u8]>) -> Result<Ve
             }
         }
     }
-    open.map_or(Ok(whole), |(begin, _)| Err(Wrong::Unmatched(begin)))
+    open.map_or(Ok(whole), |(begin, _)| Err(RuleError::Unmatched(begin)))
 }
 
 /// Parses a comma-separated list of names, sorted and without duplicates.
-fn names_in(list: &[u8]) -> Result<Vec<Vec<u8>>, Mistake> {
+fn names_in(list: &[u8]) -> Result<Vec<Vec<u8>>, AclParseError> {
     let names: BTreeSet<&[u8]> = list.split(|byte| *byte == b',').collect();
     if names.contains(&b""[..]) {
-        return Err(Mistake::Syntax);
+        return Err(AclParseError::Syntax);
     }
     Ok(names.into_iter().map(<[u8]>::to_vec).collect())
 }
 
 /// Returns the digest in a `#` or `!` rule, or the digest of the password in a `>` or `<` rule.
-fn digest_in(rule: &[u8]) -> Result<String, Mistake> {
+fn digest_in(rule: &[u8]) -> Result<String, AclParseError> {
     let (sign, text) = (rule[0], &rule[1..]);
     if matches!(sign, b'>' | b'<') {
         return Ok(digest(text));
     }
     let is_digit = |byte: &u8| matches!(byte, b'0'..=b'9' | b'a'..=b'f');
     let fits = text.len() == DIGEST_LEN && text.iter().all(is_digit);
-    fits.then(|| String::from_utf8_lossy(text).into_owned()).ok_or(Mistake::NotADigest)
+    fits.then(|| String::from_utf8_lossy(text).into_owned()).ok_or(AclParseError::InvalidPasswordHash)
 }
 
 fn digest(password: &[u8]) -> String {
@@ -338,10 +338,10 @@ mod tests {
     }
 
     #[test]
-    fn rules_that_are_written_down_make_the_same_user() {
+    fn described_rules_round_trip() {
         let registry = Registry::new(commands::FAMILIES);
         for all_channels in [false, true] {
-            let terms = Terms::new(registry.catalogue(), all_channels);
+            let context = RuleContext::new(registry.catalogue(), all_channels);
             for rules in [
                 "",
                 "on nopass",
@@ -353,25 +353,25 @@ mod tests {
                 "on reset +get",
                 "role=b,a,b +get",
             ] {
-                let user = User::new(b"al", terms).with(words(rules), terms).expect("good rules");
-                let written = user.describe(Wording::Exact);
-                let other = Terms { all_channels: !all_channels, ..terms };
+                let user = User::new(b"al", context).with(words(rules), context).expect("good rules");
+                let written = user.describe(RuleFormat::Exact);
+                let other = RuleContext { all_channels: !all_channels, ..context };
                 let read = written.split(|byte| *byte == b' ');
                 let read = User::new(b"al", other).with(read, other).expect("good rules");
-                assert!(read.is_like(&user), "{rules}");
+                assert!(read.has_same_rules(&user), "{rules}");
                 let catalogue = registry.catalogue();
                 assert_eq!(
-                    read.own_rights.spell_out(catalogue),
-                    user.own_rights.spell_out(catalogue)
+                    read.own_permissions.encode(catalogue),
+                    user.own_permissions.encode(catalogue)
                 );
             }
         }
     }
 
     #[test]
-    fn who_has_no_password_is_not_let_in_by_any() {
+    fn password_check_follows_the_rules() {
         let registry = Registry::new(commands::FAMILIES);
-        let terms = Terms::new(registry.catalogue(), false);
+        let context = RuleContext::new(registry.catalogue(), false);
         for (rules, password, expected) in [
             ("on", "", false),
             ("on >pw", "pw", true),
@@ -384,35 +384,35 @@ mod tests {
             ("on nopass >pw", "anything", false),
             ("on >pw resetpass", "pw", false),
         ] {
-            let user = User::new(b"al", terms).with(words(rules), terms).expect("good rules");
-            assert_eq!(user.admits(password.as_bytes()), expected, "{rules}: {password}");
+            let user = User::new(b"al", context).with(words(rules), context).expect("good rules");
+            assert_eq!(user.accepts_password(password.as_bytes()), expected, "{rules}: {password}");
         }
     }
 
     #[test]
-    fn every_wrong_password_rule_is_refused() {
+    fn invalid_rules_are_rejected() {
         let registry = Registry::new(commands::FAMILIES);
-        let terms = Terms::new(registry.catalogue(), false);
+        let context = RuleContext::new(registry.catalogue(), false);
         let digest = "a".repeat(DIGEST_LEN);
         let removed = format!("!{digest}");
         let (long, capital) = (format!("#{digest}a"), format!("#A{}", &digest[1..]));
-        for (rules, rule, mistake) in [
-            ("<pw", "<pw", Mistake::NoSuchPassword),
-            (&removed, &removed, Mistake::NoSuchPassword),
-            ("#", "#", Mistake::NotADigest),
-            ("!", "!", Mistake::NotADigest),
-            (&long, &long, Mistake::NotADigest),
-            (&capital, &capital, Mistake::NotADigest),
-            ("on ( +get", "( +get", Mistake::Syntax),
-            ("( +get foo )", "( +get foo )", Mistake::Syntax),
+        for (rules, rule, cause) in [
+            ("<pw", "<pw", AclParseError::NoSuchPassword),
+            (&removed, &removed, AclParseError::NoSuchPassword),
+            ("#", "#", AclParseError::InvalidPasswordHash),
+            ("!", "!", AclParseError::InvalidPasswordHash),
+            (&long, &long, AclParseError::InvalidPasswordHash),
+            (&capital, &capital, AclParseError::InvalidPasswordHash),
+            ("on ( +get", "( +get", AclParseError::Syntax),
+            ("( +get foo )", "( +get foo )", AclParseError::Syntax),
         ] {
-            let wrong =
-                User::new(b"al", terms).with(words(rules), terms).expect_err("a wrong rule");
+            let rule_error =
+                User::new(b"al", context).with(words(rules), context).expect_err("a wrong rule");
             let expected = match rules {
-                "on ( +get" => Wrong::Unmatched(b"(".to_vec()),
-                _ => Wrong::Rule(rule.as_bytes().to_vec(), mistake),
+                "on ( +get" => RuleError::Unmatched(b"(".to_vec()),
+                _ => RuleError::Rule(rule.as_bytes().to_vec(), cause),
             };
-            assert_eq!(wrong, expected, "{rules}");
+            assert_eq!(rule_error, expected, "{rules}");
         }
     }
 }

@@ -29,9 +29,9 @@ use Severity::{Critical, Warning};
 struct Alert {
     name: &'static str,
     severity: Severity,
-    when: &'static str,
+    expr: &'static str,
     /// How long `expr` must hold before the alert fires; empty for immediately.
-    lasts: &'static str,
+    for_duration: &'static str,
     summary: &'static str,
     description: &'static str,
 }
@@ -44,136 +44,136 @@ const ALERTS: &[Alert] = &[
     Alert {
         name: "QuorisProcessDown",
         severity: Critical,
-        when: "up == 0 and on (job, instance) last_over_time(quoris_voters[1d])",
-        lasts: "1m",
+        expr: "up == 0 and on (job, instance) last_over_time(quoris_voters[1d])",
+        for_duration: "1m",
         summary: "{{ $labels.instance }} is not responding on its admin-port",
         description: "The process or its machine is down, or Prometheus cannot reach it. Shards stay available as long as they have a quorum.",
     },
     Alert {
         name: "QuorisNodeDown",
         severity: Critical,
-        when: "max by (job, follower) (quoris_follower_up) == 0",
-        lasts: "1m",
+        expr: "max by (job, follower) (quoris_follower_up) == 0",
+        for_duration: "1m",
         summary: "Node {{ $labels.follower }} is not responding to the leader of its shard",
         description: "Restart the node or replace it; cluster-cli doctor prints the command. Until then its shard has reduced redundancy.",
     },
     Alert {
         name: "QuorisShardWithoutLeader",
         severity: Critical,
-        when: "max by (job, shard) (quoris_has_leader * on (job, instance, port) group_left (shard) redis_instance_info) == 0",
-        lasts: "15s",
+        expr: "max by (job, shard) (quoris_has_leader * on (job, instance, port) group_left (shard) redis_instance_info) == 0",
+        for_duration: "15s",
         summary: "Shard {{ $labels.shard }} has no leader",
         description: "The shard has lost its quorum and is unavailable. Start the stopped nodes, or fix the network partition.",
     },
     Alert {
         name: "QuorisSlotsNotServed",
         severity: Critical,
-        when: "min by (job) (redis_cluster_slots_fail and OURS) > 0",
-        lasts: "15s",
+        expr: "min by (job) (redis_cluster_slots_fail and OURS) > 0",
+        for_duration: "15s",
         summary: "{{ $value }} slots of {{ $labels.job }} are not served",
         description: "A shard has no leader, or all of its nodes are down. cluster-cli check identifies the shard.",
     },
     Alert {
         name: "QuorisReplicationLag",
         severity: Warning,
-        when: "quoris_follower_lag > ignoring (follower) group_left () (1000 + 30 * clamp_min(deriv(quoris_last_index[2m]), 0)) and quoris_follower_up == 1",
-        lasts: "5m",
+        expr: "quoris_follower_lag > ignoring (follower) group_left () (1000 + 30 * clamp_min(deriv(quoris_last_index[2m]), 0)) and quoris_follower_up == 1",
+        for_duration: "5m",
         summary: "Follower {{ $labels.follower }} is {{ $value | humanize }} entries behind",
         description: "The follower lags by more than 30 seconds of writes and could not take over promptly. Its disk, CPU or network is too slow, or it is still catching up.",
     },
     Alert {
         name: "QuorisFrequentLeaderChanges",
         severity: Warning,
-        when: "changes(quoris_term[1h]) > 3 and quoris_leads == 1",
-        lasts: "",
+        expr: "changes(quoris_term[1h]) > 3 and quoris_leads == 1",
+        for_duration: "",
         summary: "The shard led by {{ $labels.instance }}, port {{ $labels.port }}, has changed leaders {{ $value }} times in an hour",
         description: "Nodes are crashing or missing heartbeats. cluster-cli log events shows when and why.",
     },
     Alert {
         name: "QuorisMemoryAlmostFull",
         severity: Warning,
-        when: "redis_memory_used_bytes / (redis_memory_max_bytes > 0) > 0.9 and on (job, instance, port) redis_instance_info{maxmemory_policy=\"noeviction\", shard!=\"\"}",
-        lasts: "5m",
+        expr: "redis_memory_used_bytes / (redis_memory_max_bytes > 0) > 0.9 and on (job, instance, port) redis_instance_info{maxmemory_policy=\"noeviction\", shard!=\"\"}",
+        for_duration: "5m",
         summary: "{{ $labels.instance }}, port {{ $labels.port }}, uses {{ $value | humanizePercentage }} of its maxmemory",
         description: "At the limit, writes are rejected with -OOM. Raise maxmemory, add a shard, or set a maxmemory-policy that evicts keys.",
     },
     Alert {
         name: "QuorisOutOfMemory",
         severity: Critical,
-        when: "increase(redis_errors_total{err=\"OOM\"}[5m]) > 0 and OURS",
-        lasts: "",
+        expr: "increase(redis_errors_total{err=\"OOM\"}[5m]) > 0 and OURS",
+        for_duration: "",
         summary: "{{ $labels.instance }}, port {{ $labels.port }}, is out of memory and rejects writes",
         description: "The node has reached maxmemory and cannot evict keys. Raise the limit, add a shard, or set a maxmemory-policy.",
     },
     Alert {
         name: "QuorisDiskAlmostFull",
         severity: Critical,
-        when: "quoris_disk_free_bytes / quoris_disk_total_bytes < 0.1",
-        lasts: "5m",
+        expr: "quoris_disk_free_bytes / quoris_disk_total_bytes < 0.1",
+        for_duration: "5m",
         summary: "The disk of {{ $labels.instance }}, port {{ $labels.port }}, has {{ $value | humanizePercentage }} left",
         description: "A node with a full disk acknowledges no writes and steps down as leader. Free space or enlarge the disk.",
     },
     Alert {
         name: "QuorisDiskFillingUp",
         severity: Warning,
-        when: "predict_linear(quoris_disk_free_bytes[6h], 86400) < 0 and quoris_disk_free_bytes / quoris_disk_total_bytes < 0.5",
-        lasts: "1h",
+        expr: "predict_linear(quoris_disk_free_bytes[6h], 86400) < 0 and quoris_disk_free_bytes / quoris_disk_total_bytes < 0.5",
+        for_duration: "1h",
         summary: "The disk of {{ $labels.instance }}, port {{ $labels.port }}, will be full within a day",
         description: "The estimate is based on the last six hours. Check whether the data, an archive or other files on the disk are growing.",
     },
     Alert {
         name: "QuorisLogWriteFailure",
         severity: Critical,
-        when: "redis_aof_last_write_status == 0 and OURS",
-        lasts: "",
+        expr: "redis_aof_last_write_status == 0 and OURS",
+        for_duration: "",
         summary: "{{ $labels.instance }}, port {{ $labels.port }}, cannot write its log",
         description: "The node has stepped down and acknowledges no writes. Its server log has the I/O error.",
     },
     Alert {
         name: "QuorisSnapshotFailure",
         severity: Warning,
-        when: "redis_rdb_last_bgsave_status == 0 and OURS",
-        lasts: "10m",
+        expr: "redis_rdb_last_bgsave_status == 0 and OURS",
+        for_duration: "10m",
         summary: "{{ $labels.instance }}, port {{ $labels.port }}, cannot write snapshots",
         description: "The log cannot be compacted, so it grows and the next start takes longer. The usual cause is a full disk.",
     },
     Alert {
         name: "QuorisArchiveFailure",
         severity: Warning,
-        when: "quoris_archive_status == 0",
-        lasts: "10m",
+        expr: "quoris_archive_status == 0",
+        for_duration: "10m",
         summary: "{{ $labels.instance }}, port {{ $labels.port }}, cannot write to archive-dir",
         description: "Point-in-time recovery past the last backup needs the archive. Once archive-backlog-size is reached, the archive will have a gap.",
     },
     Alert {
         name: "QuorisReplicaDivergence",
         severity: Critical,
-        when: "quoris_nodes_wrong + quoris_nodes_at_odds > 0 and quoris_leads == 1",
-        lasts: "",
+        expr: "quoris_nodes_wrong + quoris_nodes_at_odds > 0 and quoris_leads == 1",
+        for_duration: "",
         summary: "{{ $value }} replicas of the shard led by {{ $labels.instance }}, port {{ $labels.port }}, have diverged",
         description: "A replica that differs from the quorum rebuilds itself. Investigate the cause; faulty memory is the most likely one.",
     },
     Alert {
         name: "QuorisCertificateExpiring",
         severity: Warning,
-        when: "quoris_certificate_end_timestamp_seconds - time() < 14 * 86400",
-        lasts: "1h",
+        expr: "quoris_certificate_end_timestamp_seconds - time() < 14 * 86400",
+        for_duration: "1h",
         summary: "The certificate of {{ $labels.instance }}, port {{ $labels.port }}, expires in {{ $value | humanizeDuration }}",
         description: "Replace the certificate and key files. The node reloads them without a restart.",
     },
     Alert {
         name: "QuorisConnectionsRejected",
         severity: Warning,
-        when: "increase(redis_rejected_connections_total[5m]) > 0 and OURS",
-        lasts: "5m",
+        expr: "increase(redis_rejected_connections_total[5m]) > 0 and OURS",
+        for_duration: "5m",
         summary: "{{ $labels.instance }}, port {{ $labels.port }}, rejects connections",
         description: "The node has probably reached maxclients. Raise the limit, or look for clients that leak connections.",
     },
     Alert {
         name: "QuorisNodeDrained",
         severity: Warning,
-        when: "quoris_draining == 1",
-        lasts: "1d",
+        expr: "quoris_draining == 1",
+        for_duration: "1d",
         summary: "{{ $labels.instance }}, port {{ $labels.port }}, has been drained for a day",
         description: "If the maintenance is finished, run cluster-cli drain --undo.",
     },
@@ -182,9 +182,9 @@ const ALERTS: &[Alert] = &[
 /// Renders the rules file.
 pub fn rules() -> String {
     let mut text = INTRODUCTION.to_owned();
-    for Alert { name, severity, when, lasts, summary, description } in ALERTS {
-        let when = when.replace("OURS", OURS);
-        assert!(when.starts_with("up ") || !query::named(&when).is_empty(), "{name} has no metric");
+    for Alert { name, severity, expr: when, for_duration: lasts, summary, description } in ALERTS {
+        let expr = when.replace("OURS", OURS);
+        assert!(expr.starts_with("up ") || !query::metrics_in(&expr).is_empty(), "{name} has no metric");
         let severity = match severity {
             Critical => "critical",
             Warning => "warning",
@@ -193,7 +193,7 @@ pub fn rules() -> String {
             writeln!(text, "      {line}").expect("writing to a String cannot fail");
         };
         line(format_args!("- alert: {name}"));
-        line(format_args!("  expr: {}", quoted(&when)));
+        line(format_args!("  expr: {}", quoted(&expr)));
         if !lasts.is_empty() {
             line(format_args!("  for: {lasts}"));
         }

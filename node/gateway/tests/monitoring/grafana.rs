@@ -5,17 +5,17 @@ use std::collections::BTreeSet;
 use quoris_gateway::metrics::{Kind, Metric, all};
 use serde_json::{Value, json};
 
-use super::panels::{Look, Panel, ROWS};
+use super::panels::{Style, Panel, ROWS};
 use super::query;
 
 /// Width of Grafana's grid, in columns.
 const WIDTH: usize = 24;
 /// The label matchers that apply the dashboard's variables to a query.
-const CHOSEN: &str = "job=\"$job\", instance=~\"$instance\"";
+const VARIABLE_MATCHERS: &str = "job=\"$job\", instance=~\"$instance\"";
 
 /// Renders the dashboard file.
 pub fn dashboard() -> String {
-    let mut panels = Place::default();
+    let mut panels = Layout::default();
     for (number, row) in ROWS.iter().enumerate() {
         if number > 0 {
             panels.row(row.title, false);
@@ -24,14 +24,14 @@ pub fn dashboard() -> String {
         row.panels.iter().for_each(|panel| panels.add(curated(panel), width, height));
     }
     panels.row("Other metrics", true);
-    let mut rest = Place { y: panels.y, ..Place::default() };
-    rest.number = panels.number;
-    let seen = seen();
+    let mut rest = Layout { y: panels.y, ..Layout::default() };
+    rest.last_id = panels.last_id;
+    let seen = curated_metrics();
     for metric in all().filter(|metric| !seen.contains(metric.name)) {
-        rest.add(declared(metric), WIDTH / 3, 6);
+        rest.add(generic_panel(metric), WIDTH / 3, 6);
     }
-    panels.made.last_mut().expect("the row")["panels"] = rest.made.into();
-    let made = json!({
+    panels.panels.last_mut().expect("the row")["panels"] = rest.panels.into();
+    let dashboard_json = json!({
         "title": "Quoris",
         "uid": "quoris",
         "description": "Generated from the metric definitions: see node/gateway/tests/monitoring/panels.rs.",
@@ -41,38 +41,38 @@ pub fn dashboard() -> String {
         "graphTooltip": 1,
         "refresh": "10s",
         "time": { "from": "now-1h", "to": "now" },
-        "templating": { "list": choices() },
-        "panels": panels.made,
+        "templating": { "list": variables() },
+        "panels": panels.panels,
     });
-    serde_json::to_string_pretty(&made).expect("the dashboard serializes to JSON") + "\n"
+    serde_json::to_string_pretty(&dashboard_json).expect("the dashboard serializes to JSON") + "\n"
 }
 
 /// Returns the metrics that the curated panels already show.
-fn seen() -> BTreeSet<&'static str> {
+fn curated_metrics() -> BTreeSet<&'static str> {
     let panels = ROWS.iter().flat_map(|row| row.panels);
     let queries = panels.flat_map(|panel| panel.queries).map(|(query, _)| query);
-    queries.flat_map(|query| query::named(query)).map(|(metric, _)| metric.name).collect()
+    queries.flat_map(|query| query::metrics_in(query)).map(|(metric, _)| metric.name).collect()
 }
 
 /// Arranges panels on the grid, left to right and top to bottom.
 #[derive(Default)]
-struct Place {
-    made: Vec<Value>,
-    number: usize,
+struct Layout {
+    panels: Vec<Value>,
+    last_id: usize,
     x: usize,
     y: usize,
     height: usize,
 }
 
-impl Place {
+impl Layout {
     fn add(&mut self, mut panel: Value, width: usize, height: usize) {
         if self.x + width > WIDTH {
             self.end_line();
         }
-        self.number += 1;
-        panel["id"] = self.number.into();
+        self.last_id += 1;
+        panel["id"] = self.last_id.into();
         panel["gridPos"] = json!({ "x": self.x, "y": self.y, "w": width, "h": height });
-        self.made.push(panel);
+        self.panels.push(panel);
         self.x += width;
         self.height = height;
     }
@@ -91,7 +91,7 @@ impl Place {
 }
 
 /// Returns the dashboard's template variables.
-fn choices() -> Value {
+fn variables() -> Value {
     let of_labels = |name: &str, label: &str, query: &str| {
         json!({
             "type": "query",
@@ -119,27 +119,27 @@ fn source() -> Value {
 }
 
 fn curated(panel: &Panel) -> Value {
-    let (kind, own, custom, options) = match panel.look {
-        Look::Number(from, danger) => {
+    let (kind, own, custom, options) = match panel.style {
+        Style::Number(from, danger) => {
             let steps = [("green", None), ("yellow", Some(from)), ("red", Some(danger))];
             // The later of two equal steps counts.
             ("stat", json!({ "thresholds": thresholds(&steps) }), json!({}), stat())
         }
-        Look::Words(good, bad) => {
+        Style::Status(good, bad) => {
             let steps = [("red", None), ("green", Some(1.0))];
-            let own = json!({ "thresholds": thresholds(&steps), "mappings": words(good, bad) });
+            let own = json!({ "thresholds": thresholds(&steps), "mappings": value_mappings(good, bad) });
             ("stat", own, json!({}), stat())
         }
-        Look::Plain => {
+        Style::Plain => {
             ("stat", json!({ "thresholds": thresholds(&[("blue", None)]) }), json!({}), stat())
         }
-        Look::Curves => {
+        Style::TimeSeries => {
             let own = json!({ "min": 0, "color": { "mode": "palette-classic" } });
             ("timeseries", own, json!({ "fillOpacity": 10, "showPoints": "never" }), legend())
         }
-        Look::Spans(word) => {
+        Style::Timeline(word) => {
             let steps = [("transparent", None), ("green", Some(1.0))];
-            let own = json!({ "thresholds": thresholds(&steps), "mappings": words(word, " ") });
+            let own = json!({ "thresholds": thresholds(&steps), "mappings": value_mappings(word, " ") });
             let mut options =
                 json!({ "mergeValues": true, "showValue": "never", "rowHeight": 0.8 });
             options["legend"] = place_legend(false);
@@ -164,7 +164,7 @@ fn curated(panel: &Panel) -> Value {
 }
 
 /// Returns a generic panel for a metric that no curated panel shows.
-fn declared(metric: &Metric) -> Value {
+fn generic_panel(metric: &Metric) -> Value {
     let name = &query::series(metric)[0];
     let (query, unit) = match metric.kind {
         Kind::Gauge if name.ends_with("_timestamp_seconds") => {
@@ -203,7 +203,7 @@ fn targets<'a>(queries: impl IntoIterator<Item = (String, &'a str)>) -> Value {
         json!({
             "refId": letter,
             "datasource": source(),
-            "expr": query::narrowed(&text, CHOSEN),
+            "expr": query::with_labels(&text, VARIABLE_MATCHERS),
             "legendFormat": name,
         })
     };
@@ -215,7 +215,7 @@ fn thresholds(steps: &[(&str, Option<f64>)]) -> Value {
     json!({ "mode": "absolute", "steps": steps.iter().map(step).collect::<Vec<_>>() })
 }
 
-fn words(one: &str, zero: &str) -> Value {
+fn value_mappings(one: &str, zero: &str) -> Value {
     json!([{ "type": "value", "options": { "1": { "text": one }, "0": { "text": zero } } }])
 }
 

@@ -12,13 +12,13 @@ mod query;
 use std::path::Path;
 
 /// `UPDATE_GOLDENFILES=1 cargo test -p quoris-gateway --test monitoring` brings the files up to date.
-fn check(name: &str, made: &str) {
+fn check(name: &str, generated: &str) {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../deploy/monitoring").join(name);
     if std::env::var_os("UPDATE_GOLDENFILES").is_some() {
-        std::fs::write(&path, made).expect("the file can be written");
+        std::fs::write(&path, generated).expect("the file can be written");
     }
-    let kept = std::fs::read_to_string(&path).unwrap_or_default();
-    assert!(kept == made, "deploy/monitoring/{name} is out of date: set UPDATE_GOLDENFILES=1");
+    let checked_in = std::fs::read_to_string(&path).unwrap_or_default();
+    assert!(checked_in == generated, "deploy/monitoring/{name} is out of date: set UPDATE_GOLDENFILES=1");
 }
 
 #[test]

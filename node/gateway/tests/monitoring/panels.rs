@@ -4,25 +4,25 @@ pub struct Panel {
     pub title: &'static str,
     /// The panel's description.
     pub help: &'static str,
-    pub look: Look,
+    pub style: Style,
     /// A Grafana unit ID.
     pub unit: &'static str,
     /// Queries, each with its legend format.
     pub queries: &'static [(&'static str, &'static str)],
 }
 
-pub enum Look {
+pub enum Style {
     /// A single value, with the thresholds for yellow and red.
     Number(f64, f64),
     /// A status label for 1 (healthy) and one for 0.
-    Words(&'static str, &'static str),
+    Status(&'static str, &'static str),
     /// A single value without thresholds.
     Plain,
-    Curves,
+    TimeSeries,
     /// A state timeline that shows when each node's value was 1.
-    Spans(&'static str),
+    Timeline(&'static str),
 }
-use Look::{Curves, Number, Plain, Spans, Words};
+use Style::{TimeSeries, Number, Plain, Timeline, Status};
 
 pub struct Row {
     pub title: &'static str,
@@ -31,12 +31,12 @@ pub struct Row {
 
 const NODE: &str = "{{instance}} {{port}}";
 
-const fn number(title: &'static str, look: Look, unit: &'static str, queries: Queries) -> Panel {
-    Panel { title, help: "", look, unit, queries }
+const fn number(title: &'static str, style: Style, unit: &'static str, queries: Queries) -> Panel {
+    Panel { title, help: "", style, unit, queries }
 }
 
-const fn curves(title: &'static str, unit: &'static str, queries: Queries) -> Panel {
-    Panel { title, help: "", look: Curves, unit, queries }
+const fn time_series(title: &'static str, unit: &'static str, queries: Queries) -> Panel {
+    Panel { title, help: "", style: TimeSeries, unit, queries }
 }
 
 type Queries = &'static [(&'static str, &'static str)];
@@ -54,7 +54,7 @@ pub const ROWS: &[Row] = &[
         panels: &[
             number(
                 "Cluster",
-                Words("serving", "down"),
+                Status("serving", "down"),
                 "none",
                 &[("min(redis_cluster_state)", "")],
             ),
@@ -108,12 +108,12 @@ pub const ROWS: &[Row] = &[
     Row {
         title: "Clients",
         panels: &[
-            curves(
+            time_series(
                 "Commands per second",
                 "ops",
                 &[("rate(redis_commands_processed_total[$__rate_interval])", NODE)],
             ),
-            curves(
+            time_series(
                 "Command latency",
                 "µs",
                 &[
@@ -122,23 +122,23 @@ pub const ROWS: &[Row] = &[
                     ("histogram_quantile(0.999, sum by (le) (rate(redis_commands_latencies_usec_bucket[$__rate_interval])))", "p99.9"),
                 ],
             ),
-            curves(
+            time_series(
                 "Time by command",
                 "percentunit",
                 &[("topk(10, sum by (cmd) (rate(redis_commands_duration_seconds_total[$__rate_interval])))", "{{cmd}}")],
             )
             .help("100% is one CPU core."),
-            curves(
+            time_series(
                 "Errors per second",
                 "ops",
                 &[("sum by (err) (rate(redis_errors_total[$__rate_interval]))", "{{err}}")],
             ),
-            curves(
+            time_series(
                 "Connections",
                 "short",
                 &[("redis_connected_clients", NODE)],
             ),
-            curves(
+            time_series(
                 "Keyspace hit ratio",
                 "percentunit",
                 &[("sum(rate(redis_keyspace_hits_total[$__rate_interval])) / (sum(rate(redis_keyspace_hits_total[$__rate_interval])) + sum(rate(redis_keyspace_misses_total[$__rate_interval])))", "hits")],
@@ -152,21 +152,21 @@ pub const ROWS: &[Row] = &[
                 title: "Leadership",
                 help: "Each shard has one leader. A gap on all of a shard's nodes is a period \
                  without one.",
-                look: Spans("leader"),
+                style: Timeline("leader"),
                 unit: "none",
                 queries: &[("quoris_leads", NODE)],
             },
-            curves(
+            time_series(
                 "Replication lag (entries)",
                 "short",
                 &[("quoris_follower_lag", "{{follower}}")],
             ),
-            curves(
+            time_series(
                 "Elections",
                 "short",
                 &[("max by (shard) (changes(quoris_term[$__rate_interval]) * on (instance, port) group_left (shard) redis_instance_info)", "{{shard}}")],
             ),
-            curves(
+            time_series(
                 "Log entries per second",
                 "ops",
                 &[("rate(quoris_entries_proposed_total[$__rate_interval])", NODE)],
@@ -177,15 +177,15 @@ pub const ROWS: &[Row] = &[
     Row {
         title: "Hosts",
         panels: &[
-            curves("Memory", "bytes", &[("redis_memory_used_bytes", NODE)]),
-            curves(
+            time_series("Memory", "bytes", &[("redis_memory_used_bytes", NODE)]),
+            time_series(
                 "CPU",
                 "percentunit",
                 &[("rate(redis_cpu_user_seconds_total[$__rate_interval]) + rate(redis_cpu_sys_seconds_total[$__rate_interval])", NODE)],
             )
             .help("100% is one CPU core. A node executes commands on a single core."),
-            curves("Free disk space", "bytes", &[("quoris_disk_free_bytes", NODE)]),
-            curves(
+            time_series("Free disk space", "bytes", &[("quoris_disk_free_bytes", NODE)]),
+            time_series(
                 "Network",
                 "Bps",
                 &[
@@ -193,8 +193,8 @@ pub const ROWS: &[Row] = &[
                     ("sum(rate(redis_net_output_bytes_total[$__rate_interval]))", "to clients"),
                 ],
             ),
-            curves("Keys", "short", &[("sum by (instance, port) (redis_db_keys)", NODE)]),
-            curves(
+            time_series("Keys", "short", &[("sum by (instance, port) (redis_db_keys)", NODE)]),
+            time_series(
                 "Expired and evicted keys per second",
                 "ops",
                 &[

@@ -16,7 +16,7 @@ pub fn series(metric: &Metric) -> Vec<String> {
 ///
 /// # Panics
 /// If the query uses an undefined metric.
-pub fn named(query: &str) -> Vec<(&'static Metric, usize)> {
+pub fn metrics_in(query: &str) -> Vec<(&'static Metric, usize)> {
     let is_part = |c: char| c.is_ascii_alphanumeric() || c == '_';
     let mut found = Vec::new();
     let mut at = 0;
@@ -32,10 +32,10 @@ pub fn named(query: &str) -> Vec<(&'static Metric, usize)> {
 }
 
 /// Adds the label matchers `labels` to every metric in the query.
-pub fn narrowed(query: &str, labels: &str) -> String {
+pub fn with_labels(query: &str, labels: &str) -> String {
     let mut narrow = String::new();
     let mut from = 0;
-    for (_, end) in named(query) {
+    for (_, end) in metrics_in(query) {
         narrow.push_str(&query[from..end]);
         let has_labels = query[end..].starts_with('{');
         from = if has_labels { end + 1 } else { end };
@@ -48,5 +48,5 @@ pub fn narrowed(query: &str, labels: &str) -> String {
 fn labels_are_added_to_each_metric() {
     let query = "sum(rate(redis_errors_total{err=\"OOM\"}[5m])) / max by (job) (quoris_voters)";
     let narrow = "sum(rate(redis_errors_total{job=\"a\", err=\"OOM\"}[5m])) / max by (job) (quoris_voters{job=\"a\"})";
-    assert_eq!(narrowed(query, "job=\"a\""), narrow);
+    assert_eq!(with_labels(query, "job=\"a\""), narrow);
 }

@@ -24,11 +24,11 @@ const DECIMALS: u128 = 100_000_000_000_000_000;
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct LongDouble {
     negative: bool,
-    magnitude: Size,
+    magnitude: ExtendedMagnitude,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
-enum Size {
+enum ExtendedMagnitude {
     /// `mantissa * 2^unit`; the mantissa has 64 bits unless the unit is the smallest.
     Finite {
         mantissa: u64,
@@ -47,30 +47,30 @@ impl LongDouble {
         }
         let (negative, magnitude) = text::scan(text)?;
         let (exact, is_zero) = match magnitude {
-            Magnitude::Infinity => return Some(LongDouble { negative, magnitude: Size::Infinite }),
+            Magnitude::Infinity => return Some(LongDouble { negative, magnitude: ExtendedMagnitude::Infinite }),
             Magnitude::Decimal(decimal) => (from_decimal(&decimal)?, decimal.is_zero()),
             Magnitude::Hex(exact) => (exact, exact.mantissa == 0),
         };
-        match Size::round(exact) {
-            Size::Finite { mantissa, .. } if (mantissa == 0) == is_zero => {}
+        match ExtendedMagnitude::round(exact) {
+            ExtendedMagnitude::Finite { mantissa, .. } if (mantissa == 0) == is_zero => {}
             _ => return None,
         }
-        Some(LongDouble { negative, magnitude: Size::round(exact) })
+        Some(LongDouble { negative, magnitude: ExtendedMagnitude::round(exact) })
     }
 
     /// False for the infinities and NaN, which Redis refuses as a result ("increment would produce
     /// NaN or Infinity").
     pub fn is_finite(self) -> bool {
-        matches!(self.magnitude, Size::Finite { .. })
+        matches!(self.magnitude, ExtendedMagnitude::Finite { .. })
     }
 
     /// Prints the number as Redis does for humans: 17 decimals, without trailing zeros and never
     /// with an exponent. Long for huge numbers (4933 digits at most).
     pub fn to_human(self) -> String {
         let (mantissa, unit) = match self.magnitude {
-            Size::Finite { mantissa, unit } => (mantissa, unit),
-            Size::Infinite => return String::from(if self.negative { "-inf" } else { "inf" }),
-            Size::NotANumber => return String::from("nan"),
+            ExtendedMagnitude::Finite { mantissa, unit } => (mantissa, unit),
+            ExtendedMagnitude::Infinite => return String::from(if self.negative { "-inf" } else { "inf" }),
+            ExtendedMagnitude::NotANumber => return String::from("nan"),
         };
         let mut out = Vec::new();
         if self.negative {
@@ -93,38 +93,38 @@ impl Add for LongDouble {
 
     fn add(self, other: LongDouble) -> LongDouble {
         let ((large, small), (high, low)) = match (self.magnitude, other.magnitude) {
-            (Size::Finite { mantissa: a, unit: ua }, Size::Finite { mantissa: b, unit: ub }) => {
+            (ExtendedMagnitude::Finite { mantissa: a, unit: ua }, ExtendedMagnitude::Finite { mantissa: b, unit: ub }) => {
                 if (ua, a) >= (ub, b) {
                     ((self, other), ((a, ua), (b, ub)))
                 } else {
                     ((other, self), ((b, ub), (a, ua)))
                 }
             }
-            (Size::NotANumber, _) => return self,
-            (_, Size::NotANumber) => return other,
-            (Size::Infinite, Size::Infinite) if self.negative != other.negative => {
-                return LongDouble { negative: false, magnitude: Size::NotANumber };
+            (ExtendedMagnitude::NotANumber, _) => return self,
+            (_, ExtendedMagnitude::NotANumber) => return other,
+            (ExtendedMagnitude::Infinite, ExtendedMagnitude::Infinite) if self.negative != other.negative => {
+                return LongDouble { negative: false, magnitude: ExtendedMagnitude::NotANumber };
             }
-            (Size::Infinite, _) => return self,
-            (_, Size::Infinite) => return other,
+            (ExtendedMagnitude::Infinite, _) => return self,
+            (_, ExtendedMagnitude::Infinite) => return other,
         };
         let exact = sum(high, low, large.negative != small.negative);
         let cancelled = exact.mantissa == 0 && large.negative != small.negative;
-        LongDouble { negative: large.negative && !cancelled, magnitude: Size::round(exact) }
+        LongDouble { negative: large.negative && !cancelled, magnitude: ExtendedMagnitude::round(exact) }
     }
 }
 
-impl Size {
-    fn round(exact: Binary) -> Size {
+impl ExtendedMagnitude {
+    fn round(exact: Binary) -> ExtendedMagnitude {
         let unit = (exact.exponent + exact.length() - 64).max(UNIT_MIN);
         let (mantissa, unit) = exact.round_at(unit, 64);
         let length = 64 - i64::from(mantissa.leading_zeros());
         if mantissa == 0 {
-            Size::Finite { mantissa, unit: UNIT_MIN }
+            ExtendedMagnitude::Finite { mantissa, unit: UNIT_MIN }
         } else if unit + length > RANGE_END {
-            Size::Infinite
+            ExtendedMagnitude::Infinite
         } else {
-            Size::Finite { mantissa, unit }
+            ExtendedMagnitude::Finite { mantissa, unit }
         }
     }
 }

@@ -18,20 +18,20 @@ pub struct Connection {
     parser: RequestParser,
     buffer: Vec<u8>,
     pub spans: Vec<quoris_resp::Span>,
-    pub words: Vec<u8>,
+    pub inline_args: Vec<u8>,
     pub commands: Vec<Arguments>,
     pub error: Option<ProtocolError>,
 }
 
 impl Connection {
-    pub fn receive(&mut self, piece: &[u8], limits: &Limits) {
-        self.buffer.extend_from_slice(piece);
+    pub fn receive(&mut self, chunk: &[u8], limits: &Limits) {
+        self.buffer.extend_from_slice(chunk);
         while self.error.is_none() {
             let consumed =
-                match self.parser.next(&self.buffer, limits, &mut self.spans, &mut self.words) {
-                    Ok(Parsed::Command { consumed }) => self.take(consumed, false),
-                    Ok(Parsed::Inline { consumed }) => self.take(consumed, true),
-                    Ok(Parsed::Nothing { consumed }) => consumed,
+                match self.parser.next(&self.buffer, limits, &mut self.spans, &mut self.inline_args) {
+                    Ok(Parsed::Command { consumed }) => self.push_command(consumed, false),
+                    Ok(Parsed::Inline { consumed }) => self.push_command(consumed, true),
+                    Ok(Parsed::Empty { consumed }) => consumed,
                     Ok(Parsed::Incomplete) => return,
                     Err(error) => {
                         self.error = Some(error);
@@ -43,8 +43,8 @@ impl Connection {
         }
     }
 
-    fn take(&mut self, consumed: usize, inline: bool) -> usize {
-        let source = if inline { &self.words } else { &self.buffer };
+    fn push_command(&mut self, consumed: usize, inline: bool) -> usize {
+        let source = if inline { &self.inline_args } else { &self.buffer };
         self.commands.push(self.spans.iter().map(|span| span.of(source).to_vec()).collect());
         consumed
     }
@@ -52,7 +52,7 @@ impl Connection {
     /// Returns the replies that a server supporting only `PING` and `ECHO` would have sent.
     pub fn replies(&self, authenticated: bool) -> Vec<Reply> {
         let mut replies: Vec<Reply> =
-            self.commands.iter().map(|arguments| answer(arguments, authenticated)).collect();
+            self.commands.iter().map(|arguments| model_reply(arguments, authenticated)).collect();
         if let Some(error) = self.error {
             let mut out = Vec::new();
             error.write_reply(&mut out);
@@ -62,7 +62,7 @@ impl Connection {
     }
 }
 
-fn answer(arguments: &Arguments, authenticated: bool) -> Reply {
+fn model_reply(arguments: &Arguments, authenticated: bool) -> Reply {
     let name = arguments[0].to_ascii_lowercase();
     match (name.as_slice(), arguments.len()) {
         (b"ping" | b"echo", 1 | 2) if !authenticated => {

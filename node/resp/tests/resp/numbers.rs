@@ -6,7 +6,7 @@ use quoris_resp::{LongDouble, Reply, encode_command, format_double, parse_double
 
 /// Each group of rows covers one formatting rule of `d2string` in Redis 7.2.
 #[test]
-fn doubles_print_as_redis_prints_them() {
+fn format_double_matches_redis() {
     for (value, expected) in [
         (f64::NAN, "nan"),
         (f64::INFINITY, "inf"),
@@ -122,7 +122,7 @@ const DOUBLES: &[(&str, Option<f64>)] = &[
 ];
 
 #[test]
-fn doubles_are_read_as_strtod_reads_them() {
+fn parse_double_matches_strtod() {
     for &(text, expected) in DOUBLES {
         let bits = parse_double(text.as_bytes()).map(f64::to_bits);
         assert_eq!(bits, expected.map(f64::to_bits), "{text:?}");
@@ -130,13 +130,13 @@ fn doubles_are_read_as_strtod_reads_them() {
 }
 
 #[test]
-fn a_real_redis_reads_the_same_doubles() {
+fn real_redis_parses_the_same_doubles() {
     let Some(redis) = Redis::start("doubles", &[]) else { return };
     for &(text, expected) in DOUBLES {
         // A sorted set score is stored as a double. GEOADD would round, and INCRBYFLOAT uses a long
         // double.
         let replies =
-            ask(&redis, &[&["ZADD", "k", text, "m"], &["ZSCORE", "k", "m"], &["DEL", "k"]]);
+            run_commands(&redis, &[&["ZADD", "k", text, "m"], &["ZSCORE", "k", "m"], &["DEL", "k"]]);
         let score = replies[1].as_bytes().map(|score| parse_double(score).expect("a score"));
         assert_eq!(score, expected, "{text:?}");
     }
@@ -144,7 +144,7 @@ fn a_real_redis_reads_the_same_doubles() {
 
 /// Each row models `INCRBYFLOAT`: the old value, the increment, and the stored result.
 #[test]
-fn long_doubles_add_up_as_people_expect() {
+fn long_double_sums_format_like_incrbyfloat() {
     for (value, increment, expected) in [
         ("10.5", "0.1", "10.6"),
         ("5.0e3", "2.0e2", "5200"),
@@ -177,7 +177,7 @@ fn long_doubles_add_up_as_people_expect() {
     assert!(LongDouble::parse(&[b'0'; 5120]).is_none(), "longer than Redis's buffer");
 }
 
-fn ask(redis: &Redis, commands: &[&[&str]]) -> Vec<Reply> {
+fn run_commands(redis: &Redis, commands: &[&[&str]]) -> Vec<Reply> {
     let mut input = Vec::new();
     for command in commands {
         encode_command(&mut input, command.iter().map(|argument| argument.as_bytes()));
@@ -187,12 +187,12 @@ fn ask(redis: &Redis, commands: &[&[&str]]) -> Vec<Reply> {
 
 /// Generates short decimals, long decimals, extreme exponents and hexadecimal floats.
 fn number() -> impl Strategy<Value = String> {
-    let people = "[+-]?[0-9]{1,6}(\\.[0-9]{1,4})?";
+    let short = "[+-]?[0-9]{1,6}(\\.[0-9]{1,4})?";
     let long = "[+-]?[0-9]{0,30}\\.[0-9]{1,30}(e[+-]?[0-9]{1,3})?";
     let extreme = "[+-]?[1-9]\\.[0-9]{1,25}e(-49[0-9]{2}|49[0-3][0-9]|[+-]?[0-9]{1,4})";
     let hex = "[+-]?0x[0-9a-f]{1,40}(\\.[0-9a-f]{1,10})?(p[+-]?[0-9]{1,3})?";
     prop_oneof![
-        4 => people.prop_map(String::from),
+        4 => short.prop_map(String::from),
         2 => long.prop_map(String::from),
         1 => extreme.prop_map(String::from),
         1 => hex.prop_map(String::from),
@@ -203,12 +203,12 @@ fn number() -> impl Strategy<Value = String> {
 /// Runs on x86-64 only, because C's `long double` has a different format on other architectures.
 #[cfg(target_arch = "x86_64")]
 #[test]
-fn a_real_redis_adds_long_doubles_alike() {
+fn long_double_addition_matches_real_redis() {
     let Some(redis) = Redis::start("long-doubles", &[]) else { return };
     let config = ProptestConfig { failure_persistence: None, ..ProptestConfig::with_cases(2000) };
     proptest!(config, |(value in number(), increment in number())| {
         let set: &[&str] = &["SET", "k", &value];
-        let theirs = ask(&redis, &[set, &["INCRBYFLOAT", "k", &increment]]).pop();
+        let theirs = run_commands(&redis, &[set, &["INCRBYFLOAT", "k", &increment]]).pop();
         let theirs = theirs.expect("two replies");
         let numbers = [&value, &increment].map(|text| LongDouble::parse(text.as_bytes()));
         let ours = match numbers {
@@ -224,7 +224,7 @@ proptest! {
     #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::with_cases(2000) })]
 
     #[test]
-    fn what_is_printed_reads_back(bits: u64) {
+    fn formatted_double_round_trips(bits: u64) {
         let value = f64::from_bits(bits);
         prop_assume!(!value.is_nan());
         let read = parse_double(format_double(value).as_bytes());
@@ -232,7 +232,7 @@ proptest! {
     }
 
     #[test]
-    fn hexadecimal_digits_are_exact(mantissa in 0_u64..1 << 53, exponent in -1074_i32..=971, negative: bool) {
+    fn hexadecimal_floats_parse_exactly(mantissa in 0_u64..1 << 53, exponent in -1074_i32..=971, negative: bool) {
         let value = mantissa as f64 * 2_f64.powi(exponent / 2) * 2_f64.powi(exponent - exponent / 2);
         let sign = if negative { "-" } else { "" };
         let read = parse_double(format!("{sign}0x{mantissa:x}p{exponent}").as_bytes());
@@ -240,7 +240,7 @@ proptest! {
     }
 
     #[test]
-    fn no_text_makes_it_panic(text in "[-+.0-9a-fA-FxXpPinty]{0,40}") {
+    fn float_parsers_never_panic(text in "[-+.0-9a-fA-FxXpPinty]{0,40}") {
         let _ = (parse_double(text.as_bytes()), LongDouble::parse(text.as_bytes()));
     }
 }

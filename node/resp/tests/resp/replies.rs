@@ -6,7 +6,7 @@ use proptest::prelude::*;
 use quoris_resp::{Protocol, REPLY_DEPTH_MAX, Reply, ReplyError, ReplyScanner, Writer};
 
 #[test]
-fn replies_are_read() {
+fn parses_every_reply_type() {
     let bulk = |text: &str| Reply::Bulk(text.into());
     for (bytes, expected) in [
         ("+OK\r\n", Reply::Simple("OK".into())),
@@ -51,7 +51,7 @@ fn replies_are_read() {
 }
 
 #[test]
-fn what_is_no_reply_is_refused() {
+fn rejects_malformed_replies() {
     for (bytes, expected) in [
         ("hello\r\n", ReplyError::UnknownType(b'h')),
         ("\r\n", ReplyError::UnknownType(b'\r')),
@@ -75,7 +75,7 @@ fn what_is_no_reply_is_refused() {
 }
 
 #[test]
-fn nesting_is_bounded() {
+fn rejects_replies_nested_too_deeply() {
     let nested = |depth: usize| [&b"*1\r\n".repeat(depth)[..], b":1\r\n"].concat();
     assert!(matches!(Reply::parse(&nested(REPLY_DEPTH_MAX)), Ok(Some(_))));
     assert_eq!(Reply::parse(&nested(REPLY_DEPTH_MAX + 1)), Err(ReplyError::TooDeep));
@@ -125,21 +125,21 @@ fn write(writer: &mut Writer<'_>, reply: &Reply) {
             write_all(writer, elements);
         }
         Reply::Set(elements) => {
-            let begun = writer.open();
+            let header = writer.open();
             write_all(writer, elements);
-            writer.close_set(begun, elements.len());
+            writer.close_set(header, elements.len());
         }
         Reply::Push(elements) => {
             writer.push(elements.len());
             write_all(writer, elements);
         }
         Reply::Map(pairs) => {
-            let begun = writer.open();
+            let header = writer.open();
             for (key, value) in pairs {
                 write(writer, key);
                 write(writer, value);
             }
-            writer.close_map(begun, pairs.len());
+            writer.close_map(header, pairs.len());
         }
         Reply::BigNumber(_) | Reply::Attributed(..) => unreachable!("the strategy does not generate this type"),
     }
@@ -149,7 +149,7 @@ proptest! {
     #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn what_is_written_is_read_back(reply in reply(), chunk in 1_usize..20) {
+    fn resp3_replies_round_trip(reply in reply(), chunk in 1_usize..20) {
         let mut bytes = Vec::new();
         write(&mut Writer::new(&mut bytes, Protocol::Resp3), &reply);
         prop_assert_eq!(Reply::parse(&bytes), Ok(Some((reply, bytes.len()))));
@@ -161,7 +161,7 @@ proptest! {
     }
 
     #[test]
-    fn resp2_says_the_same_in_fewer_types(reply in reply()) {
+    fn resp2_writer_emits_only_resp2_types(reply in reply()) {
         let mut bytes = Vec::new();
         write(&mut Writer::new(&mut bytes, Protocol::Resp2), &reply);
         let (read, length) = Reply::parse(&bytes).expect("valid reply").expect("complete reply");
@@ -170,7 +170,7 @@ proptest! {
     }
 
     #[test]
-    fn no_bytes_make_it_panic(
+    fn reply_parser_never_panics(
         bytes in vec(prop::sample::select(b"+-:$*_,#(!=%~>|\r\n01289tfxn".to_vec()), 0..60),
     ) {
         let _ = Reply::parse(&bytes);

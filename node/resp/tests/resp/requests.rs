@@ -110,24 +110,24 @@ fn expected_replies(mut text: &str) -> Vec<u8> {
     out
 }
 
-fn ours(input: &[u8], limits: &Limits) -> Connection {
+fn parse_input(input: &[u8], limits: &Limits) -> Connection {
     let mut connection = Connection::default();
     connection.receive(input, limits);
     connection
 }
 
 #[test]
-fn the_parser_follows_the_table() {
+fn parser_matches_request_table() {
     for (request, expected) in table() {
         let input = [&request[..], PING].concat();
-        let replies = ours(&input, &Limits::default()).replies(true);
+        let replies = parse_input(&input, &Limits::default()).replies(true);
         let request = request[..request.len().min(80)].escape_ascii();
         assert_eq!(replies, parse_replies(&expected_replies(expected)), "{request}");
     }
 }
 
 #[test]
-fn a_real_redis_follows_the_table() {
+fn real_redis_matches_request_table() {
     let Some(redis) = Redis::start("table", &[]) else { return };
     for (request, expected) in table() {
         let replies = parse_replies(&redis.exchange(&[&request[..], PING].concat()));
@@ -137,7 +137,7 @@ fn a_real_redis_follows_the_table() {
 }
 
 #[test]
-fn strangers_are_kept_short_as_redis_does() {
+fn unauthenticated_limits_match_redis() {
     let rows: Vec<Vec<u8>> = vec![
         b"*11\r\n".to_vec(),
         b"*10\r\n$4\r\nPING\r\n".to_vec(),
@@ -158,7 +158,7 @@ fn strangers_are_kept_short_as_redis_does() {
     ];
     for (row, error) in rows.into_iter().zip(errors) {
         let input = [&row[..], PING].concat();
-        let connection = ours(&input, &limits);
+        let connection = parse_input(&input, &limits);
         let name = row[..row.len().min(40)].escape_ascii();
         assert_eq!(connection.error.map(|error| error.to_string()).as_deref(), error, "{name}");
         if let Some(redis) = &redis {
@@ -169,9 +169,9 @@ fn strangers_are_kept_short_as_redis_does() {
 }
 
 #[test]
-fn spans_never_leave_their_32_bits() {
+fn rejects_bulk_length_that_overflows_a_span() {
     let limits = Limits { bulk_bytes_max: u32::MAX, ..Limits::default() };
-    let connection = ours(b"*1\r\n$4294967295\r\n", &limits);
+    let connection = parse_input(b"*1\r\n$4294967295\r\n", &limits);
     assert_eq!(connection.error, Some(quoris_resp::ProtocolError::InvalidLength));
 }
 
@@ -224,7 +224,7 @@ fn redis_and_the_parser_agree_on_random_pipelines() {
     let Some(redis) = Redis::start("random", &[]) else { return };
     proptest!(config(), |(input in pipeline())| {
         let theirs = parse_replies(&redis.exchange(&input));
-        prop_assert_eq!(ours(&input, &Limits::default()).replies(true), theirs);
+        prop_assert_eq!(parse_input(&input, &Limits::default()).replies(true), theirs);
     });
 }
 
@@ -232,42 +232,42 @@ proptest! {
     #![proptest_config(config())]
 
     #[test]
-    fn any_split_parses_the_same(input in pipeline(), cuts in vec(any::<prop::sample::Index>(), 0..8)) {
+    fn result_is_independent_of_chunking(input in pipeline(), cuts in vec(any::<prop::sample::Index>(), 0..8)) {
         let limits = Limits { line_bytes_max: 24, ..Limits::default() };
-        let whole = ours(&input, &limits);
+        let whole = parse_input(&input, &limits);
         let mut cuts: Vec<usize> = cuts.iter().map(|cut| cut.index(input.len() + 1)).collect();
         cuts.extend([0, input.len()]);
         cuts.sort_unstable();
         let mut pieces = Connection::default();
         for cut in cuts.windows(2) {
-            pieces.receive(&input[cut[0]..cut[1]], &limits);
+            chunked.receive(&input[cut[0]..cut[1]], &limits);
         }
         let mut bytewise = Connection::default();
         for byte in &input {
             bytewise.receive(&[*byte], &limits);
         }
-        prop_assert_eq!(&pieces.commands, &whole.commands);
-        prop_assert_eq!(pieces.error, whole.error);
+        prop_assert_eq!(&chunked.commands, &whole.commands);
+        prop_assert_eq!(chunked.error, whole.error);
         prop_assert_eq!(&bytewise.commands, &whole.commands);
         prop_assert_eq!(bytewise.error, whole.error);
     }
 
     #[test]
-    fn what_is_encoded_is_parsed_back(commands in vec(vec(vec(any::<u8>(), 0..200), 1..20), 0..10)) {
+    fn encoded_commands_round_trip(commands in vec(vec(vec(any::<u8>(), 0..200), 1..20), 0..10)) {
         let mut input = Vec::new();
         for command in &commands {
             encode_command(&mut input, command.iter().map(Vec::as_slice));
         }
-        let connection = ours(&input, &Limits::default());
+        let connection = parse_input(&input, &Limits::default());
         prop_assert_eq!(connection.error, None);
         prop_assert_eq!(connection.commands, commands as Vec<Arguments>);
     }
 
     #[test]
-    fn no_bytes_make_it_panic_or_reserve_what_was_not_sent(input in vec(byte(), 0..300)) {
-        let connection = ours(&input, &Limits::default());
+    fn parser_never_panics_or_overallocates(input in vec(byte(), 0..300)) {
+        let connection = parse_input(&input, &Limits::default());
         // An 8-byte span takes at least two bytes of input, and vectors grow by doubling.
         prop_assert!(connection.spans.capacity() <= 16 + 8 * input.len());
-        prop_assert!(connection.words.capacity() <= 16 + 2 * input.len());
+        prop_assert!(connection.inline_args.capacity() <= 16 + 2 * input.len());
     }
 }

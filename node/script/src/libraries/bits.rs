@@ -4,11 +4,11 @@
 
 use mlua::{Lua, MultiValue, Value};
 
-use super::{Answer, Native, one, one_string};
+use super::{NativeResult, NativeFn, one, one_string};
 use crate::api::number;
 use crate::meter::Meter;
 
-pub(super) const FUNCTIONS: &[(&str, Native)] = &[
+pub(super) const FUNCTIONS: &[(&str, NativeFn)] = &[
     ("arshift", |_, _, args| shift(args, "arshift", |x, n| ((x as i32) >> n) as u32)),
     ("band", |_, _, args| fold(args, "band", |a, b| a & b)),
     ("bnot", |_, _, args| Ok(signed(!bits(args, 0, "bnot")?))),
@@ -24,17 +24,17 @@ pub(super) const FUNCTIONS: &[(&str, Native)] = &[
 ];
 
 /// 2^52 + 2^51. Adding it leaves a number's rounded integer value in the lowest bits of the sum.
-const SHIFTED: f64 = 6_755_399_441_055_744.0;
+const TOBIT_BIAS: f64 = 6_755_399_441_055_744.0;
 
-fn bits(args: &MultiValue, at: usize, function: &str) -> Answer<u32> {
-    Ok((number(args, at, function)? + SHIFTED).to_bits() as u32)
+fn bits(args: &MultiValue, at: usize, function: &str) -> NativeResult<u32> {
+    Ok((number(args, at, function)? + TOBIT_BIAS).to_bits() as u32)
 }
 
 fn signed(bits: u32) -> MultiValue {
     one(Value::Number(f64::from(bits as i32)))
 }
 
-fn fold(args: &MultiValue, function: &str, combine: fn(u32, u32) -> u32) -> Answer {
+fn fold(args: &MultiValue, function: &str, combine: fn(u32, u32) -> u32) -> NativeResult {
     let mut result = bits(args, 0, function)?;
     for at in 1..args.len() {
         result = combine(result, bits(args, at, function)?);
@@ -42,14 +42,14 @@ fn fold(args: &MultiValue, function: &str, combine: fn(u32, u32) -> u32) -> Answ
     Ok(signed(result))
 }
 
-fn shift(args: &MultiValue, function: &str, by: fn(u32, u32) -> u32) -> Answer {
+fn shift(args: &MultiValue, function: &str, by: fn(u32, u32) -> u32) -> NativeResult {
     let (x, n) = (bits(args, 0, function)?, bits(args, 1, function)?);
     Ok(signed(by(x, n & 31)))
 }
 
 /// `bit.tohex`. The second argument is the number of digits, and a negative number selects
 /// uppercase.
-fn tohex(lua: &Lua, _: &Meter, args: &MultiValue) -> Answer {
+fn tohex(lua: &Lua, _: &Meter, args: &MultiValue) -> NativeResult {
     let x = bits(args, 0, "tohex")?;
     let digits = if args.len() < 2 { 8 } else { bits(args, 1, "tohex")? as i32 };
     let len = digits.unsigned_abs().min(8) as usize;

@@ -7,7 +7,7 @@
 mod bits;
 mod json;
 mod msgpack;
-mod packed;
+mod struct_pack;
 
 use std::rc::Rc;
 
@@ -19,49 +19,49 @@ use crate::meter::Meter;
 pub(crate) use json::Settings as JsonSettings;
 
 /// An error from a library function.
-pub(crate) enum Fault {
+pub(crate) enum NativeError {
     /// An error message to raise in the script.
-    Said(String),
+    Message(String),
     /// The interpreter ran out of memory.
     Lua(Error),
 }
 
-impl From<String> for Fault {
+impl From<String> for NativeError {
     fn from(text: String) -> Self {
-        Fault::Said(text)
+        NativeError::Message(text)
     }
 }
 
-impl From<&str> for Fault {
+impl From<&str> for NativeError {
     fn from(text: &str) -> Self {
-        Fault::Said(text.into())
+        NativeError::Message(text.into())
     }
 }
 
-impl From<Error> for Fault {
+impl From<Error> for NativeError {
     fn from(error: Error) -> Self {
-        Fault::Lua(error)
+        NativeError::Lua(error)
     }
 }
 
-pub(crate) type Answer<T = MultiValue> = core::result::Result<T, Fault>;
+pub(crate) type NativeResult<T = MultiValue> = core::result::Result<T, NativeError>;
 
 /// A library function implemented in Rust.
-pub(crate) type Native = fn(&Lua, &Meter, &MultiValue) -> Answer;
+pub(crate) type NativeFn = fn(&Lua, &Meter, &MultiValue) -> NativeResult;
 
 /// Returns a table of all libraries, keyed by name.
 pub(crate) fn all(lua: &Lua, meter: &Rc<Meter>) -> Result<Table> {
     let table = lua.create_table()?;
     table.raw_set("bit", library(lua, meter, bits::FUNCTIONS)?)?;
     table.raw_set("cmsgpack", msgpack::constants(library(lua, meter, msgpack::FUNCTIONS)?)?)?;
-    table.raw_set("struct", library(lua, meter, packed::FUNCTIONS)?)?;
+    table.raw_set("struct", library(lua, meter, struct_pack::FUNCTIONS)?)?;
     table.raw_set("cjson", json::constants(library(lua, meter, json::FUNCTIONS)?)?)?;
     Ok(table)
 }
 
 /// Builds a table of Lua functions that return `true` and their results, or `false` and an error
 /// message.
-pub(crate) fn library(lua: &Lua, meter: &Rc<Meter>, functions: &[(&str, Native)]) -> Result<Table> {
+pub(crate) fn library(lua: &Lua, meter: &Rc<Meter>, functions: &[(&str, NativeFn)]) -> Result<Table> {
     let table = lua.create_table()?;
     for (name, function) in functions {
         let (meter, function) = (meter.clone(), *function);
@@ -71,11 +71,11 @@ pub(crate) fn library(lua: &Lua, meter: &Rc<Meter>, functions: &[(&str, Native)]
                     values.push_front(Value::Boolean(true));
                     Ok(values)
                 }
-                Err(Fault::Said(text)) => {
+                Err(NativeError::Message(text)) => {
                     let text = Value::String(lua.create_string(text)?);
                     Ok(MultiValue::from_iter([Value::Boolean(false), text]))
                 }
-                Err(Fault::Lua(error)) => Err(error),
+                Err(NativeError::Lua(error)) => Err(error),
             })?;
         table.raw_set(*name, raw)?;
     }
@@ -88,7 +88,7 @@ pub(super) fn one(value: Value) -> MultiValue {
 }
 
 /// Wraps a single string return value.
-pub(super) fn one_string(lua: &Lua, bytes: &[u8]) -> Answer {
+pub(super) fn one_string(lua: &Lua, bytes: &[u8]) -> NativeResult {
     Ok(one(Value::String(lua.create_string(bytes)?)))
 }
 
@@ -107,12 +107,12 @@ const LEVELS_PER_STACK: usize = 64;
 const STACK_BYTES: usize = 2 << 20;
 
 /// Runs the recursive call `recurse`, on a new stack once every [`LEVELS_PER_STACK`] levels.
-pub(super) fn on_room<T>(depth: usize, deeper: impl FnOnce() -> Answer<T>) -> Answer<T> {
+pub(super) fn with_stack_space<T>(depth: usize, recurse: impl FnOnce() -> NativeResult<T>) -> NativeResult<T> {
     if depth % LEVELS_PER_STACK != LEVELS_PER_STACK - 1 {
-        return deeper();
+        return recurse();
     }
     match DefaultStack::new(STACK_BYTES) {
-        Ok(stack) => corosensei::on_stack(stack, deeper),
+        Ok(stack) => corosensei::on_stack(stack, recurse),
         Err(error) => Err(format!("no memory for the stack: {error}").into()),
     }
 }

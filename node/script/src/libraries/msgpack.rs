@@ -4,12 +4,12 @@
 
 use mlua::{Lua, MultiValue, Table, Value};
 
-use super::{Answer, Fault, Native, as_number, on_room, one};
+use super::{NativeResult, NativeError, NativeFn, as_number, with_stack_space, one};
 use crate::api::{integer, text};
 use crate::buffer::Buffer;
 use crate::meter::Meter;
 
-pub(super) const FUNCTIONS: &[(&str, Native)] = &[
+pub(super) const FUNCTIONS: &[(&str, NativeFn)] = &[
     ("pack", pack),
     ("unpack", |lua, meter, args| unpack(lua, meter, &text(args, 0, "unpack")?, 0, 0)),
     ("unpack_limit", unpack_limit),
@@ -31,7 +31,7 @@ pub(super) fn constants(table: Table) -> mlua::Result<Table> {
     Ok(table)
 }
 
-fn pack(lua: &Lua, meter: &Meter, args: &MultiValue) -> Answer {
+fn pack(lua: &Lua, meter: &Meter, args: &MultiValue) -> NativeResult {
     if args.is_empty() {
         return Err("bad argument #0 to 'pack' (MessagePack pack needs input.)".into());
     }
@@ -43,7 +43,7 @@ fn pack(lua: &Lua, meter: &Meter, args: &MultiValue) -> Answer {
     Ok(one(out.into_value(lua)?))
 }
 
-fn encode(meter: &Meter, value: &Value, level: usize, out: &mut Buffer) -> Answer<()> {
+fn encode(meter: &Meter, value: &Value, level: usize, out: &mut Buffer) -> NativeResult<()> {
     // Charge every value, because a table that is referenced many times is encoded each time.
     meter.step()?;
     match value {
@@ -52,7 +52,7 @@ fn encode(meter: &Meter, value: &Value, level: usize, out: &mut Buffer) -> Answe
             header(out, bytes.len(), Some((0xa0, 31)), Some(0xd9), 0xda)?;
             out.append(&bytes)?;
         }
-        Value::Boolean(truth) => out.append(&[if *truth { 0xc3 } else { 0xc2 }])?,
+        Value::Boolean(boolean) => out.append(&[if *boolean { 0xc3 } else { 0xc2 }])?,
         Value::Integer(_) | Value::Number(_) => {
             encode_number(as_number(value).expect("the value is a number"), out)?;
         }
@@ -70,7 +70,7 @@ fn header(
     fix: Option<(u8, usize)>,
     byte: Option<u8>,
     word: u8,
-) -> Answer<()> {
+) -> NativeResult<()> {
     match (fix, byte) {
         (Some((base, max)), _) if len <= max => out.append(&[base | len as u8]),
         (_, Some(kind)) if len <= 0xff => out.append(&[kind, len as u8]),
@@ -79,7 +79,7 @@ fn header(
     }
 }
 
-fn encode_number(number: f64, out: &mut Buffer) -> Answer<()> {
+fn encode_number(number: f64, out: &mut Buffer) -> NativeResult<()> {
     let integer = number as i64;
     if integer as f64 != number || integer == i64::MAX {
         let short = number as f32;
@@ -102,13 +102,13 @@ fn encode_number(number: f64, out: &mut Buffer) -> Answer<()> {
     }
 }
 
-fn tagged(out: &mut Buffer, kind: u8, bytes: &[u8]) -> Answer<()> {
+fn tagged(out: &mut Buffer, kind: u8, bytes: &[u8]) -> NativeResult<()> {
     out.append(&[kind])?;
     out.append(bytes)
 }
 
 /// Encodes a table as an array if its keys are exactly `1..=n`, and otherwise as a map.
-fn encode_table(meter: &Meter, table: &Table, level: usize, out: &mut Buffer) -> Answer<()> {
+fn encode_table(meter: &Meter, table: &Table, level: usize, out: &mut Buffer) -> NativeResult<()> {
     let (mut len, mut largest, mut is_array) = (0_usize, 0.0_f64, true);
     for pair in table.pairs::<Value, Value>() {
         let (key, _) = pair?;
@@ -137,25 +137,25 @@ fn encode_table(meter: &Meter, table: &Table, level: usize, out: &mut Buffer) ->
     Ok(())
 }
 
-fn unpack_one(lua: &Lua, meter: &Meter, args: &MultiValue) -> Answer {
+fn unpack_one(lua: &Lua, meter: &Meter, args: &MultiValue) -> NativeResult {
     let offset = optional(args, 1, "unpack_one")?;
     unpack(lua, meter, &text(args, 0, "unpack_one")?, 1, offset)
 }
 
-fn unpack_limit(lua: &Lua, meter: &Meter, args: &MultiValue) -> Answer {
+fn unpack_limit(lua: &Lua, meter: &Meter, args: &MultiValue) -> NativeResult {
     let limit = integer(args, 1, "unpack_limit")?;
     let offset = optional(args, 2, "unpack_limit")?;
     unpack(lua, meter, &text(args, 0, "unpack_limit")?, limit, offset)
 }
 
-fn optional(args: &MultiValue, at: usize, function: &str) -> Answer<i64> {
+fn optional(args: &MultiValue, at: usize, function: &str) -> NativeResult<i64> {
     let is_given = args.get(at).is_some_and(|value| !value.is_nil());
     Ok(if is_given { integer(args, at, function)? } else { 0 })
 }
 
 /// Decodes up to `limit` values starting at `offset`, preceded by the next offset (-1 at the end of
 /// the input). If both are zero, decodes all values and returns no offset.
-fn unpack(lua: &Lua, meter: &Meter, bytes: &[u8], limit: i64, offset: i64) -> Answer {
+fn unpack(lua: &Lua, meter: &Meter, bytes: &[u8], limit: i64, offset: i64) -> NativeResult {
     let len = bytes.len();
     meter.charge_bytes(len * 2);
     if offset < 0 || limit < 0 {
@@ -167,14 +167,14 @@ fn unpack(lua: &Lua, meter: &Meter, bytes: &[u8], limit: i64, offset: i64) -> An
         return Err(format!("Start offset {offset} greater than input length {len}.").into());
     };
     let limit = if all { usize::MAX } else { limit as usize };
-    let mut found: Vec<Value> = Vec::new();
-    while !rest.is_empty() && found.len() < limit {
-        if found.len() == RESULTS_MAX {
+    let mut values: Vec<Value> = Vec::new();
+    while !rest.is_empty() && values.len() < limit {
+        if values.len() == RESULTS_MAX {
             return Err("too many results to unpack".into());
         }
-        found.push(decode(lua, &mut rest, 0)?);
+        values.push(decode(lua, &mut rest, 0)?);
     }
-    let mut results: MultiValue = found.into_iter().collect();
+    let mut results: MultiValue = values.into_iter().collect();
     if !all {
         let next = if rest.is_empty() { -1.0 } else { (len - rest.len()) as f64 };
         results.push_front(Value::Number(next));
@@ -182,20 +182,20 @@ fn unpack(lua: &Lua, meter: &Meter, bytes: &[u8], limit: i64, offset: i64) -> An
     Ok(results)
 }
 
-const MISSING: &str = "Missing bytes in input.";
-const BAD: &str = "Bad data format in input.";
+const MISSING_BYTES: &str = "Missing bytes in input.";
+const BAD_FORMAT: &str = "Bad data format in input.";
 
-fn take<'a>(rest: &mut &'a [u8], len: usize) -> Answer<&'a [u8]> {
-    let (taken, behind) = rest.split_at_checked(len).ok_or(MISSING)?;
-    *rest = behind;
+fn take<'a>(rest: &mut &'a [u8], len: usize) -> NativeResult<&'a [u8]> {
+    let (taken, tail) = rest.split_at_checked(len).ok_or(MISSING_BYTES)?;
+    *rest = tail;
     Ok(taken)
 }
 
-fn array<const N: usize>(rest: &mut &[u8]) -> Answer<[u8; N]> {
+fn array<const N: usize>(rest: &mut &[u8]) -> NativeResult<[u8; N]> {
     Ok(take(rest, N)?.try_into().expect("take returns N bytes"))
 }
 
-fn decode(lua: &Lua, rest: &mut &[u8], depth: usize) -> Answer<Value> {
+fn decode(lua: &Lua, rest: &mut &[u8], depth: usize) -> NativeResult<Value> {
     let [kind] = array(rest)?;
     let short = usize::from(kind);
     Ok(match kind {
@@ -245,22 +245,22 @@ fn decode(lua: &Lua, rest: &mut &[u8], depth: usize) -> Answer<Value> {
             decode_map(lua, rest, len as usize, depth)?
         }
         0xe0..=0xff => Value::Number(f64::from(kind as i8)),
-        0xc1 | 0xc4..=0xc9 | 0xd4..=0xd8 => return Err(BAD.into()),
+        0xc1 | 0xc4..=0xc9 | 0xd4..=0xd8 => return Err(BAD_FORMAT.into()),
     })
 }
 
-fn decode_string(lua: &Lua, rest: &mut &[u8], len: usize) -> Answer<Value> {
+fn decode_string(lua: &Lua, rest: &mut &[u8], len: usize) -> NativeResult<Value> {
     Ok(Value::String(lua.create_string(take(rest, len)?)?))
 }
 
-fn decode_array(lua: &Lua, rest: &mut &[u8], len: usize, depth: usize) -> Answer<Value> {
+fn decode_array(lua: &Lua, rest: &mut &[u8], len: usize, depth: usize) -> NativeResult<Value> {
     if depth == DEPTH_MAX {
-        return Err(BAD.into());
+        return Err(BAD_FORMAT.into());
     }
-    on_room(depth, || fill_array(lua, rest, len, depth))
+    with_stack_space(depth, || fill_array(lua, rest, len, depth))
 }
 
-fn fill_array(lua: &Lua, rest: &mut &[u8], len: usize, depth: usize) -> Answer<Value> {
+fn fill_array(lua: &Lua, rest: &mut &[u8], len: usize, depth: usize) -> NativeResult<Value> {
     let table = lua.create_table()?;
     for at in 1..=len {
         table.raw_seti(at, decode(lua, rest, depth + 1)?)?;
@@ -268,23 +268,23 @@ fn fill_array(lua: &Lua, rest: &mut &[u8], len: usize, depth: usize) -> Answer<V
     Ok(Value::Table(table))
 }
 
-fn decode_map(lua: &Lua, rest: &mut &[u8], len: usize, depth: usize) -> Answer<Value> {
+fn decode_map(lua: &Lua, rest: &mut &[u8], len: usize, depth: usize) -> NativeResult<Value> {
     if depth == DEPTH_MAX {
-        return Err(BAD.into());
+        return Err(BAD_FORMAT.into());
     }
-    on_room(depth, || fill_map(lua, rest, len, depth))
+    with_stack_space(depth, || fill_map(lua, rest, len, depth))
 }
 
-fn fill_map(lua: &Lua, rest: &mut &[u8], len: usize, depth: usize) -> Answer<Value> {
+fn fill_map(lua: &Lua, rest: &mut &[u8], len: usize, depth: usize) -> NativeResult<Value> {
     let table = lua.create_table()?;
     for _ in 0..len {
         let key = decode(lua, rest, depth + 1)?;
         let value = decode(lua, rest, depth + 1)?;
         if key.is_nil() {
-            return Err(Fault::Said("table index is nil".into()));
+            return Err(NativeError::Message("table index is nil".into()));
         }
         if as_number(&key).is_some_and(f64::is_nan) {
-            return Err(Fault::Said("table index is NaN".into()));
+            return Err(NativeError::Message("table index is NaN".into()));
         }
         table.raw_set(key, value)?;
     }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use anyhow::Context as _;
-use quoris_admin::Board;
+use quoris_admin::NodeRegistry;
 use quoris_config::Config;
 use quoris_consensus::Backoff;
 use quoris_world::{Entropy as _, Exit};
@@ -11,7 +11,7 @@ use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout_at};
 
-use super::{run_node, terminated};
+use super::{run_node, shutdown_signal};
 use crate::descriptors::DescriptorBudget;
 use crate::logging::Logging;
 use crate::process::{Arena, SystemProcess};
@@ -21,32 +21,32 @@ use crate::system::SystemEntropy;
 const RESTART_DELAY_MIN: Duration = Duration::from_secs(5);
 const RESTART_DELAY_MAX: Duration = Duration::from_secs(20);
 /// How long to wait for a node to stop before also stopping the next one.
-const HEAD_START: Duration = Duration::from_secs(1);
+const STOP_STAGGER: Duration = Duration::from_secs(1);
 /// The stack size of a node thread. Matches the usual main thread stack, on which a single node
 /// runs.
 const STACK_BYTES: usize = 8 << 20;
 
 /// Starts, restarts and stops the nodes of a process. Runs on the main thread.
-pub(super) struct Nodes {
-    seats: Vec<Seat>,
+pub(super) struct Supervisor {
+    nodes: Vec<SupervisedNode>,
     logging: Logging,
-    board: Board,
+    board: NodeRegistry,
     descriptors: DescriptorBudget,
-    reporter: UnboundedSender<(usize, Report)>,
-    reports: UnboundedReceiver<(usize, Report)>,
+    event_sender: UnboundedSender<(usize, NodeEvent)>,
+    events: UnboundedReceiver<(usize, NodeEvent)>,
 }
 
 /// The state of one node that is kept across restarts.
-struct Seat {
+struct SupervisedNode {
     config: Config,
     /// The node's jemalloc arena, which separates its memory usage from that of other nodes.
     arena: Option<Arena>,
     stop: watch::Sender<bool>,
-    state: State,
+    state: NodeState,
     restart_backoff: Backoff,
 }
 
-enum State {
+enum NodeState {
     Starting,
     Running,
     /// The node shut down on request.
@@ -56,23 +56,23 @@ enum State {
 }
 
 /// A lifecycle event of a node, sent to the supervisor.
-enum Report {
+enum NodeEvent {
     Ready,
-    Ended(anyhow::Result<Exit>),
+    Exited(anyhow::Result<Exit>),
     /// The restart backoff has elapsed.
-    Due,
+    RestartDue,
 }
 
-impl Nodes {
+impl Supervisor {
     /// Runs one node per configuration until none is starting or running.
     pub(super) fn run(
         configs: Vec<Config>,
         logging: &Logging,
-        board: &Board,
+        board: &NodeRegistry,
         descriptors: DescriptorBudget,
     ) -> anyhow::Result<Exit> {
         let (reporter, reports) = unbounded_channel();
-        let seats = configs.into_iter().map(|config| Seat {
+        let seats = configs.into_iter().map(|config| SupervisedNode {
             config,
             arena: Arena::create(),
             restart_backoff: Backoff::new(
@@ -81,33 +81,33 @@ impl Nodes {
                 SystemEntropy.next_u64(),
             ),
             stop: watch::Sender::new(false),
-            state: State::Stopped,
+            state: NodeState::Stopped,
         });
         let (seats, logging, board) = (seats.collect(), logging.clone(), board.clone());
-        let nodes = Nodes { seats, logging, board, descriptors, reporter, reports };
+        let nodes = Supervisor { nodes: seats, logging, board, descriptors, event_sender: reporter, events: reports };
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-        runtime.context("start the runtime")?.block_on(nodes.look_after())
+        runtime.context("start the runtime")?.block_on(nodes.supervise())
     }
 
-    async fn look_after(mut self) -> anyhow::Result<Exit> {
-        (0..self.seats.len()).for_each(|at| self.start(at));
-        let signal = terminated();
+    async fn supervise(mut self) -> anyhow::Result<Exit> {
+        (0..self.nodes.len()).for_each(|index| self.start(index));
+        let signal = shutdown_signal();
         tokio::pin!(signal);
-        while self.is_any(|state| matches!(state, State::Starting | State::Running)) {
+        while self.any_node(|state| matches!(state, NodeState::Starting | NodeState::Running)) {
             tokio::select! {
                 () = &mut signal => {
                     self.stop_all().await;
                     break;
                 }
-                (at, report) = next(&mut self.reports) => match report {
-                    Report::Due => self.start(at),
-                    report => self.take(at, report),
+                (index, event) = next_event(&mut self.events) => match event {
+                    NodeEvent::RestartDue => self.start(index),
+                    event => self.handle_event(index, event),
                 }
             }
         }
-        let mut states = self.seats.into_iter().map(|seat| seat.state);
+        let mut states = self.nodes.into_iter().map(|node| node.state);
         let failure = states.find_map(|state| match state {
-            State::Failed(outcome) => Some(outcome),
+            NodeState::Failed(outcome) => Some(outcome),
             _ => None,
         });
         failure.unwrap_or(Ok(Exit::Shutdown))
@@ -116,33 +116,33 @@ impl Nodes {
     /// Stops the nodes one at a time. Does not wait for nodes that are still starting, because they
     /// have no leadership to transfer.
     async fn stop_all(&mut self) {
-        for at in 0..self.seats.len() {
-            self.seats[at].stop.send_replace(true);
-            let alone_until = Instant::now() + HEAD_START;
-            while matches!(self.seats[at].state, State::Running)
-                && let Ok((at, report)) = timeout_at(alone_until, next(&mut self.reports)).await
+        for index in 0..self.nodes.len() {
+            self.nodes[index].stop.send_replace(true);
+            let deadline = Instant::now() + STOP_STAGGER;
+            while matches!(self.nodes[index].state, NodeState::Running)
+                && let Ok((index, event)) = timeout_at(deadline, next_event(&mut self.events)).await
             {
-                self.take(at, report);
+                self.handle_event(index, event);
             }
         }
-        while self.is_any(|state| matches!(state, State::Running)) {
-            let (at, report) = next(&mut self.reports).await;
-            self.take(at, report);
+        while self.any_node(|state| matches!(state, NodeState::Running)) {
+            let (index, event) = next_event(&mut self.events).await;
+            self.handle_event(index, event);
         }
     }
 
     #[expect(clippy::disallowed_methods, reason = "the supervisor spawns the node threads")]
-    fn start(&mut self, at: usize) {
-        let (count, descriptors) = (self.seats.len(), self.descriptors);
-        let seat = &mut self.seats[at];
-        seat.state = State::Starting;
-        let (config, arena) = (seat.config.clone(), seat.arena);
-        let (stop, logging) = (seat.stop.subscribe(), self.logging.clone());
-        let (reporter, board) = (self.reporter.clone(), self.board.clone());
+    fn start(&mut self, index: usize) {
+        let (count, descriptors) = (self.nodes.len(), self.descriptors);
+        let node = &mut self.nodes[index];
+        node.state = NodeState::Starting;
+        let (config, arena) = (node.config.clone(), node.arena);
+        let (stop, logging) = (node.stop.subscribe(), self.logging.clone());
+        let (reporter, board) = (self.event_sender.clone(), self.board.clone());
         let thread = std::thread::Builder::new().name(format!("node-{}", config.port()));
         let run = move || {
-            let _lines = tracing::error_span!("node", port = config.port()).entered();
-            let process = SystemProcess::of_node(logging, arena, count, descriptors);
+            let _span = tracing::error_span!("node", port = config.port()).entered();
+            let process = SystemProcess::for_node(logging, arena, count, descriptors);
             let stopped = || {
                 let mut stop = stop.clone();
                 async move {
@@ -151,53 +151,53 @@ impl Nodes {
                 }
             };
             // The receiver is gone while the process exits.
-            let report = |report| drop(reporter.send((at, report)));
-            let outcome = run_node(&config, (process, &board), stopped, || report(Report::Ready));
-            report(Report::Ended(outcome));
+            let event = |event| drop(reporter.send((index, event)));
+            let outcome = run_node(&config, (process, &board), stopped, || event(NodeEvent::Ready));
+            event(NodeEvent::Exited(outcome));
         };
         if let Err(error) = thread.stack_size(STACK_BYTES).spawn(run) {
             let error = anyhow::Error::new(error).context("failed to spawn a node thread");
-            self.take(at, Report::Ended(Err(error)));
+            self.handle_event(index, NodeEvent::Exited(Err(error)));
         }
     }
 
     /// Updates the state of a node and schedules a restart if it failed.
-    fn take(&mut self, at: usize, report: Report) {
-        let port = self.seats[at].config.port();
-        self.seats[at].state = match report {
-            Report::Ready => {
-                self.seats[at].restart_backoff.reset();
-                State::Running
+    fn handle_event(&mut self, index: usize, event: NodeEvent) {
+        let port = self.nodes[index].config.port();
+        self.nodes[index].state = match event {
+            NodeEvent::Ready => {
+                self.nodes[index].restart_backoff.reset();
+                NodeState::Running
             }
-            Report::Ended(Ok(Exit::Shutdown | Exit::Restart)) => {
+            NodeEvent::Exited(Ok(Exit::Shutdown | Exit::Restart)) => {
                 tracing::info!(port, "node stopped");
-                State::Stopped
+                NodeState::Stopped
             }
-            Report::Ended(outcome) => {
-                let why = match &outcome {
+            NodeEvent::Exited(outcome) => {
+                let reason = match &outcome {
                     Ok(_) => "storage failure".to_owned(),
                     Err(error) => format!("{error:#}"),
                 };
-                let delay = self.seats[at].restart_backoff.next_delay();
+                let delay = self.nodes[index].restart_backoff.next_delay();
                 let seconds = delay.as_secs();
-                tracing::error!(port, reason = %why, retry_in_seconds = seconds, "node is down");
-                let reporter = self.reporter.clone();
+                tracing::error!(port, reason = %reason, retry_in_seconds = seconds, "node is down");
+                let reporter = self.event_sender.clone();
                 tokio::spawn(async move {
                     sleep(delay).await;
-                    drop(reporter.send((at, Report::Due)));
+                    drop(reporter.send((index, NodeEvent::RestartDue)));
                 });
-                State::Failed(outcome)
+                NodeState::Failed(outcome)
             }
             // Reached only during shutdown, when nodes are no longer restarted.
-            Report::Due => return,
+            NodeEvent::RestartDue => return,
         };
     }
 
-    fn is_any(&self, is: impl Fn(&State) -> bool) -> bool {
-        self.seats.iter().any(|seat| is(&seat.state))
+    fn any_node(&self, predicate: impl Fn(&NodeState) -> bool) -> bool {
+        self.nodes.iter().any(|node| predicate(&node.state))
     }
 }
 
-async fn next(reports: &mut UnboundedReceiver<(usize, Report)>) -> (usize, Report) {
+async fn next_event(reports: &mut UnboundedReceiver<(usize, NodeEvent)>) -> (usize, NodeEvent) {
     reports.recv().await.expect("the supervisor holds a sender")
 }

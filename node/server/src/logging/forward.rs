@@ -2,7 +2,7 @@
 
 use std::fmt::{Debug, Write as _};
 
-use quoris_admin::telemetry::{Feed, Line};
+use quoris_admin::telemetry::{ExportQueue, LogRecord};
 use quoris_world::Clock as _;
 use tracing::field::{Field, Visit};
 use tracing::span::{Attributes, Id};
@@ -13,42 +13,42 @@ use tracing_subscriber::registry::LookupSpan;
 
 use crate::SystemClock;
 
-pub(super) struct Forward {
-    feed: Feed,
+pub(super) struct ForwardLayer {
+    feed: ExportQueue,
 }
 
-impl Forward {
-    pub(super) fn new(feed: Feed) -> Self {
-        Forward { feed }
+impl ForwardLayer {
+    pub(super) fn new(feed: ExportQueue) -> Self {
+        ForwardLayer { feed }
     }
 }
 
-impl<S: Subscriber + for<'a> LookupSpan<'a>> Layer<S> for Forward {
+impl<S: Subscriber + for<'a> LookupSpan<'a>> Layer<S> for ForwardLayer {
     /// Stores the span's fields, which identify the node, for attaching to its events.
     fn on_new_span(&self, attributes: &Attributes<'_>, id: &Id, context: Context<'_, S>) {
-        let mut words = Words::default();
-        attributes.record(&mut words);
+        let mut visitor = FieldVisitor::default();
+        attributes.record(&mut visitor);
         if let Some(span) = context.span(id) {
-            span.extensions_mut().insert(words);
+            span.extensions_mut().insert(visitor);
         }
     }
 
     fn on_event(&self, event: &Event<'_>, context: Context<'_, S>) {
         let mut fields = Vec::new();
         for span in context.event_scope(event).into_iter().flatten() {
-            if let Some(words) = span.extensions().get::<Words>() {
-                fields.extend(words.fields.iter().cloned());
+            if let Some(visitor) = span.extensions().get::<FieldVisitor>() {
+                fields.extend(visitor.fields.iter().cloned());
             }
         }
-        let mut words = Words::default();
-        event.record(&mut words);
-        fields.extend(words.fields);
+        let mut visitor = FieldVisitor::default();
+        event.record(&mut visitor);
+        fields.extend(visitor.fields);
         let metadata = event.metadata();
-        self.feed.line(Line {
+        self.feed.push_log(LogRecord {
             time_ns: SystemClock.unix_us() * 1000,
             level: metadata.level().as_str(),
             target: metadata.target(),
-            text: words.text,
+            text: visitor.text,
             fields,
         });
     }
@@ -56,12 +56,12 @@ impl<S: Subscriber + for<'a> LookupSpan<'a>> Layer<S> for Forward {
 
 /// Collects the message and fields of an event or span.
 #[derive(Default)]
-struct Words {
+struct FieldVisitor {
     text: String,
     fields: Vec<(&'static str, String)>,
 }
 
-impl Visit for Words {
+impl Visit for FieldVisitor {
     fn record_str(&mut self, field: &Field, value: &str) {
         match field.name() {
             "message" => value.clone_into(&mut self.text),

@@ -1,16 +1,16 @@
 //! Scripts on followers, which use a node-local script cache.
 
-use crate::{Fleet, until};
+use crate::{TestCluster, until};
 
 const SHA: &str = "e0e1f9fabfc9d4800c877a703b823ac0578ff8db";
 
 #[test]
-fn a_follower_takes_and_runs_scripts_that_need_no_keys() {
-    let fleet = Fleet::formed(3, 2);
-    let leader = fleet.wait_for_leader(0);
+fn follower_runs_keyless_scripts_locally() {
+    let cluster = TestCluster::bootstrapped(3, 2);
+    let leader = cluster.wait_for_leader(0);
     let follower = (0..3).find(|at| *at != leader).expect("there are three");
-    let mut client = fleet.machines[follower].connect();
-    for (words, expected) in [
+    let mut client = cluster.machines[follower].connect();
+    for (args, expected) in [
         (&["SCRIPT", "EXISTS", SHA][..], "[0]"),
         (&["SCRIPT", "LOAD", "return 1"], SHA),
         (&["SCRIPT", "EXISTS", SHA], "[1]"),
@@ -28,16 +28,16 @@ fn a_follower_takes_and_runs_scripts_that_need_no_keys() {
         ),
         (&["EVAL", "#!lua flags=no-writes\nreturn 3", "0"], "3"),
     ] {
-        assert_eq!(client.ask(words), expected, "{words:?}");
+        assert_eq!(client.query(args), expected, "{args:?}");
     }
-    let refused = client.ask(&["EVAL", "return redis.call('set', 'a', 'b')", "0"]);
+    let refused = client.query(&["EVAL", "return redis.call('set', 'a', 'b')", "0"]);
     assert!(
         refused.starts_with("-READONLY You can't write against a read only replica. script: "),
         "{refused}"
     );
     // The leader is unaffected.
     until("the leader answers", || {
-        let reply = fleet.try_ask(leader, &["SCRIPT", "EXISTS", SHA])?;
+        let reply = cluster.try_query(leader, &["SCRIPT", "EXISTS", SHA])?;
         reply.starts_with('[').then_some(())
     });
 }

@@ -1,59 +1,59 @@
 //! In-process cluster tests: bootstrap, crashes and recovery as seen by clients, over real sockets
 //! and with in-memory disks that lose unsynced data.
 
-mod answers;
+mod cluster_command;
 mod atomicity;
-mod equality;
+mod divergence;
 mod followers;
 mod functions;
-mod lives;
-mod messages;
+mod lifecycle;
+mod pubsub;
 mod node;
-mod wire;
+mod connection;
 
 use std::time::Duration;
 
 use quoris_topology::{Address, ClusterId, NodeId, Plan, PlanOptions, Secret, ShardId};
 
 use crate::node::Machine;
-use crate::wire::Wire;
+use crate::connection::Connection;
 
 /// Generous enough for a heavily loaded machine.
-const PATIENCE: Duration = Duration::from_mins(1);
-const LOOK: Duration = Duration::from_millis(10);
+const WAIT_TIMEOUT: Duration = Duration::from_mins(1);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The machines of one cluster, before or after bootstrap.
-pub struct Fleet {
+pub struct TestCluster {
     pub machines: Vec<Machine>,
     /// The bootstrap plan. Its nodes are in the same order as `machines`.
     pub plan: Plan,
 }
 
-impl Fleet {
+impl TestCluster {
     /// Starts standalone nodes and builds a plan for them, without sending it.
-    pub fn lonely(nodes: usize, replicas_per_shard: usize) -> Fleet {
+    pub fn standalone(nodes: usize, replicas_per_shard: usize) -> TestCluster {
         let machines: Vec<_> = (1..=nodes).map(|at| Machine::start(at as u64, &[])).collect();
         let plan = plan(&machines, replicas_per_shard, 1);
-        Fleet { machines, plan }
+        TestCluster { machines, plan }
     }
 
     /// Starts nodes, bootstraps them and waits until the cluster is healthy.
-    pub fn formed(nodes: usize, replicas_per_shard: usize) -> Fleet {
-        let fleet = Fleet::lonely(nodes, replicas_per_shard);
-        for machine in &fleet.machines {
-            assert_eq!(machine.ask(&["CLUSTER", "FORM", &fleet.plan.to_json()]), "OK");
+    pub fn bootstrapped(nodes: usize, replicas_per_shard: usize) -> TestCluster {
+        let cluster = TestCluster::standalone(nodes, replicas_per_shard);
+        for machine in &cluster.machines {
+            assert_eq!(machine.query(&["CLUSTER", "FORM", &cluster.plan.to_json()]), "OK");
         }
         let all: Vec<usize> = (0..nodes).collect();
-        fleet.wait_until_whole(&all);
-        fleet
+        cluster.wait_until_healthy(&all);
+        cluster
     }
 
     /// Waits until the `running` nodes report a healthy cluster with all members, and every shard
     /// has a leader.
-    pub fn wait_until_whole(&self, running: &[usize]) {
+    pub fn wait_until_healthy(&self, running: &[usize]) {
         for at in running {
             until("the node sees the whole cluster", || {
-                let info = self.try_ask(*at, &["CLUSTER", "INFO"])?;
+                let info = self.try_query(*at, &["CLUSTER", "INFO"])?;
                 let count = format!("cluster_known_nodes:{}\r\n", self.machines.len());
                 (info.contains("cluster_state:ok") && info.contains(&count)).then_some(())
             });
@@ -66,7 +66,7 @@ impl Fleet {
     /// Returns the member of `shard` that reports itself as leader.
     pub fn leader(&self, shard: usize) -> Option<usize> {
         self.members(shard).find(|at| {
-            let role = self.try_ask(*at, &["ROLE"]);
+            let role = self.try_query(*at, &["ROLE"]);
             role.is_some_and(|role| role.starts_with("[master "))
         })
     }
@@ -82,17 +82,17 @@ impl Fleet {
     }
 
     /// Sends a command to a node, or returns `None` if it is unreachable.
-    pub fn try_ask(&self, at: usize, words: &[&str]) -> Option<String> {
-        Wire::connect(self.machines[at].port).ok()?.try_ask(words).ok()
+    pub fn try_query(&self, at: usize, args: &[&str]) -> Option<String> {
+        Connection::connect(self.machines[at].port).ok()?.try_query(args).ok()
     }
 
     /// Sends a command to node `at`, following redirects and retrying until the reply is not an
     /// error.
-    pub fn insist(&self, at: usize, words: &[&str]) -> String {
+    pub fn query_with_retries(&self, at: usize, args: &[&str]) -> String {
         until("the command succeeds", || {
             let mut port = self.machines[at].port;
             for _ in 0..3 {
-                let reply = Wire::connect(port).ok()?.try_ask(words).ok()?;
+                let reply = Connection::connect(port).ok()?.try_query(args).ok()?;
                 let Some(moved) = reply.strip_prefix("-MOVED ") else {
                     return (!reply.starts_with('-')).then_some(reply);
                 };
@@ -129,13 +129,13 @@ pub fn plan(machines: &[Machine], replicas_per_shard: usize, number: u8) -> Plan
 
 /// Polls until `poll` returns `Some`. Panics on timeout.
 #[expect(clippy::disallowed_methods, reason = "the test polls nodes on other threads in real time")]
-pub fn until<T>(what: &str, mut look: impl FnMut() -> Option<T>) -> T {
+pub fn until<T>(what: &str, mut poll: impl FnMut() -> Option<T>) -> T {
     let start = std::time::Instant::now();
     loop {
-        if let Some(seen) = look() {
+        if let Some(seen) = poll() {
             return seen;
         }
-        assert!(start.elapsed() < PATIENCE, "timed out waiting until {what}");
-        std::thread::sleep(LOOK);
+        assert!(start.elapsed() < WAIT_TIMEOUT, "timed out waiting until {what}");
+        std::thread::sleep(POLL_INTERVAL);
     }
 }

@@ -16,16 +16,16 @@ use quoris_gateway::Gateway;
 use quoris_resp::encode_command;
 use quoris_server::{Node, SystemClock};
 use quoris_storage::{DataDir, DiskMeta, MemoryDisk};
-use quoris_world::journal::NoJournal;
-use quoris_world::{Entropy, Exit, World};
+use quoris_world::event_log::NoopEventLog;
+use quoris_world::{Entropy, Exit, Env};
 use tokio::sync::{mpsc, oneshot};
 
-use crate::wire::Wire;
+use crate::connection::Connection;
 
 /// Deterministic entropy, with a distinct sequence for each node.
-struct Counting(Cell<u64>);
+struct CounterEntropy(Cell<u64>);
 
-impl Entropy for Counting {
+impl Entropy for CounterEntropy {
     fn next_u64(&self) -> u64 {
         self.0.set(self.0.get() + 1);
         self.0.get().wrapping_mul(0x9e37_79b9_7f4a_7c15)
@@ -39,12 +39,12 @@ pub struct Machine {
     disk: MemoryDisk,
     number: u64,
     flags: Vec<String>,
-    life: Option<Life>,
+    process: Option<NodeThread>,
 }
 
-struct Life {
+struct NodeThread {
     kill: oneshot::Sender<()>,
-    spoil: mpsc::UnboundedSender<Vec<u8>>,
+    corruptions: mpsc::UnboundedSender<Vec<u8>>,
     thread: JoinHandle<()>,
 }
 
@@ -57,7 +57,7 @@ impl Machine {
             disk: MemoryDisk::new(),
             number,
             flags: flags.iter().map(|&flag| flag.to_owned()).collect(),
-            life: None,
+            process: None,
         };
         machine.power_on();
         machine
@@ -68,7 +68,7 @@ impl Machine {
     pub fn power_on(&mut self) {
         let (kill, killed) = oneshot::channel();
         let (ready, started) = std::sync::mpsc::channel();
-        let (spoil, mut spoilt) = mpsc::unbounded_channel();
+        let (corruptions, mut injected) = mpsc::unbounded_channel();
         let (disk, number, config) = (self.disk.clone(), self.number, self.config());
         let thread = std::thread::spawn(move || {
             let runtime = tokio::runtime::Builder::new_current_thread()
@@ -78,19 +78,19 @@ impl Machine {
             runtime.block_on(async {
                 tokio::select! {
                     _ = killed => {}
-                    () = live(&disk, number, config, &ready, &mut spoilt) => {}
+                    () = run_node(&disk, number, config, &ready, &mut injected) => {}
                 }
             });
             // Abandon the node's pending tasks, as a crash would.
             runtime.shutdown_background();
         });
-        self.life = Some(Life { kill, spoil, thread });
+        self.process = Some(NodeThread { kill, corruptions, thread });
         started.recv().expect("the node starts");
     }
 
     /// Simulates a power loss: stops the node immediately and discards unsynced data.
     pub fn crash(&mut self) {
-        let Life { kill, thread, .. } = self.life.take().expect("the node runs");
+        let NodeThread { kill, thread, .. } = self.process.take().expect("the node runs");
         // Sending fails if the node has already exited.
         let _ = kill.send(());
         thread.join().expect("the node did not panic");
@@ -98,11 +98,11 @@ impl Machine {
     }
 
     /// Applies a command to this replica only, bypassing the log, to make it diverge.
-    pub fn spoil(&self, words: &[&str]) {
+    pub fn corrupt_state(&self, args: &[&str]) {
         let mut payload = Vec::new();
-        encode_command(&mut payload, words.iter().map(|word| word.as_bytes()));
-        let life = self.life.as_ref().expect("the node runs");
-        life.spoil.send(payload).expect("the node runs");
+        encode_command(&mut payload, args.iter().map(|word| word.as_bytes()));
+        let process = self.process.as_ref().expect("the node runs");
+        process.corruptions.send(payload).expect("the node runs");
     }
 
     /// Assigns new ports, which take effect at the next start.
@@ -110,17 +110,17 @@ impl Machine {
         (self.port, self.bus_port) = (free_port(), free_port());
     }
 
-    pub fn connect(&self) -> Wire {
-        Wire::connect(self.port).expect("the node listens")
+    pub fn connect(&self) -> Connection {
+        Connection::connect(self.port).expect("the node listens")
     }
 
     /// Sends one command on a new connection and returns the formatted reply.
-    pub fn ask(&self, words: &[&str]) -> String {
-        self.connect().ask(words)
+    pub fn query(&self, args: &[&str]) -> String {
+        self.connect().query(args)
     }
 
     pub fn id(&self) -> String {
-        self.ask(&["CLUSTER", "MYID"])
+        self.query(&["CLUSTER", "MYID"])
     }
 
     fn config(&self) -> Config {
@@ -134,47 +134,47 @@ impl Machine {
 
 impl Drop for Machine {
     fn drop(&mut self) {
-        if let Some(Life { kill, thread, .. }) = self.life.take() {
+        if let Some(NodeThread { kill, thread, .. }) = self.process.take() {
             let _ = kill.send(());
-            let ended = thread.join();
-            assert!(ended.is_ok() || std::thread::panicking(), "a node panicked");
+            let result = thread.join();
+            assert!(result.is_ok() || std::thread::panicking(), "a node panicked");
         }
     }
 }
 
 /// Runs the node and restarts it on `Exit::Restart`, like the real binary.
-async fn live(
+async fn run_node(
     disk: &MemoryDisk,
     number: u64,
     config: Config,
     ready: &std::sync::mpsc::Sender<()>,
-    spoilt: &mut mpsc::UnboundedReceiver<Vec<u8>>,
+    injected: &mut mpsc::UnboundedReceiver<Vec<u8>>,
 ) {
     let disk = disk.mount();
     let dir = Path::new("/node");
-    let entropy = Rc::new(Counting(Cell::new(number << 32)));
+    let entropy = Rc::new(CounterEntropy(Cell::new(number << 32)));
     let data = DataDir::open(&disk, dir, entropy.next_id()).expect("the directory opens");
     let meta = DiskMeta::open(Arc::clone(&disk), &dir.join("meta")).expect("the metadata opens");
-    let world = World {
+    let env = Env {
         transport: Tcp,
         disk,
         meta: Arc::new(meta),
         data: Rc::new(data),
         clock: Rc::new(SystemClock),
         entropy,
-        journal: Rc::new(NoJournal),
+        event_log: Rc::new(NoopEventLog),
         syncers: Arc::new(sync_inline),
         offload: Offload::Inline,
         engine_version: quoris_shard::ENGINE_VERSION,
     };
     loop {
-        let node = Node::start(config.clone(), &world).await.expect("the node starts");
+        let node = Node::start(config.clone(), &env).await.expect("the node starts");
         // Only the first start is waited for.
         let _ = ready.send(());
         let gateway = Rc::clone(node.gateway());
         let exit = tokio::select! {
             exit = node.run() => exit,
-            () = take_damage(&gateway, spoilt) => unreachable!("it has no end"),
+            () = apply_corruptions(&gateway, injected) => unreachable!("it has no end"),
         };
         match exit {
             Exit::Restart => {}
@@ -185,8 +185,8 @@ async fn live(
 }
 
 /// Applies the commands from [`Machine::corrupt_state`] directly to the engine.
-async fn take_damage(gateway: &Gateway, spoilt: &mut mpsc::UnboundedReceiver<Vec<u8>>) {
-    while let Some(payload) = spoilt.recv().await {
+async fn apply_corruptions(gateway: &Gateway, injected: &mut mpsc::UnboundedReceiver<Vec<u8>>) {
+    while let Some(payload) = injected.recv().await {
         let mut engine = gateway.shard.engine.borrow_mut();
         let stamp = engine.last_stamp();
         let mut applying = engine.begin(stamp, Interests::default());

@@ -9,19 +9,19 @@ use quoris_cluster::Route;
 use quoris_config::Config;
 use quoris_consensus::{Offload, Tcp, sync_inline};
 use quoris_engine::Slot;
-use quoris_gateway::{Gateway, Hold, Routes, Session};
+use quoris_gateway::{Gateway, ParkReason, Routes, Session};
 use quoris_server::{Node, SystemClock};
 use quoris_storage::{DataDir, Disk, DiskMeta, MemoryDisk};
-use quoris_world::journal::NoJournal;
-use quoris_world::{Entropy, Exit, World};
+use quoris_world::event_log::NoopEventLog;
+use quoris_world::{Entropy, Exit, Env};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::task::JoinHandle;
 
 /// Deterministic entropy.
-struct Counting(std::cell::Cell<u64>);
+struct CounterEntropy(std::cell::Cell<u64>);
 
-impl Entropy for Counting {
+impl Entropy for CounterEntropy {
     fn next_u64(&self) -> u64 {
         self.0.set(self.0.get() + 1);
         self.0.get().wrapping_mul(0x9e37_79b9_7f4a_7c15)
@@ -35,25 +35,25 @@ pub struct Running {
 
 /// Creates an environment with an empty in-memory disk. Reuse it to restart a node on the same
 /// data.
-pub fn test_env() -> World<Tcp> {
+pub fn test_env() -> Env<Tcp> {
     test_env_on(&MemoryDisk::new())
 }
 
 /// Like [`test_env`], on a disk that the test controls.
-pub fn test_env_on(memory: &MemoryDisk) -> World<Tcp> {
+pub fn test_env_on(memory: &MemoryDisk) -> Env<Tcp> {
     let disk: Arc<dyn Disk> = memory.mount();
     let dir = std::path::Path::new("/node");
-    let entropy = Rc::new(Counting(std::cell::Cell::new(0)));
+    let entropy = Rc::new(CounterEntropy(std::cell::Cell::new(0)));
     let data = DataDir::open(&disk, dir, entropy.next_id()).expect("a new directory");
     let meta = DiskMeta::open(Arc::clone(&disk), &dir.join("meta")).expect("a new directory");
-    World {
+    Env {
         transport: Tcp,
         disk,
         meta: Arc::new(meta),
         data: Rc::new(data),
         clock: Rc::new(SystemClock),
         entropy,
-        journal: Rc::new(NoJournal),
+        event_log: Rc::new(NoopEventLog),
         syncers: Arc::new(sync_inline),
         offload: Offload::Inline,
         engine_version: quoris_shard::ENGINE_VERSION,
@@ -61,10 +61,10 @@ pub fn test_env_on(memory: &MemoryDisk) -> World<Tcp> {
 }
 
 /// Starts a node on a free port.
-pub async fn start(world: &World<Tcp>, flags: &[&str]) -> Running {
+pub async fn start(env: &Env<Tcp>, flags: &[&str]) -> Running {
     let always = ["--port", "0", "--bind", "127.0.0.1", "--dir", "/node"];
     let config = Config::from_flags(&[&always[..], flags].concat()).expect("valid flags");
-    let node = Node::start(config, world).await.expect("the node starts");
+    let node = Node::start(config, env).await.expect("the node starts");
     let gateway = Rc::clone(node.gateway());
     Running { gateway, task: tokio::task::spawn_local(node.run()) }
 }
@@ -72,8 +72,8 @@ pub async fn start(world: &World<Tcp>, flags: &[&str]) -> Running {
 /// Runs a test against one node.
 pub fn with_node<F: Future<Output = ()>>(flags: &[&str], test: impl FnOnce(Rc<Gateway>) -> F) {
     run(async {
-        let world = test_env();
-        let running = start(&world, flags).await;
+        let env = test_env();
+        let running = start(&env, flags).await;
         test(Rc::clone(&running.gateway)).await;
         running.gateway.stop(Exit::Shutdown);
         running.task.await.expect("the node stops without a panic");
@@ -96,12 +96,12 @@ pub fn free_port() -> u16 {
 
 /// Waits until exactly `count` clients are blocked on keys.
 pub async fn until_blocked(gateway: &Gateway, count: usize) {
-    until_held(gateway, Hold::Blocked, count).await;
+    until_held(gateway, ParkReason::Blocked, count).await;
 }
 
 /// Waits until exactly `count` clients are suspended for the given reason.
-pub async fn until_held(gateway: &Gateway, hold: Hold, count: usize) {
-    let is_held = |session: &Rc<Session>| session.hold() == hold;
+pub async fn until_held(gateway: &Gateway, hold: ParkReason, count: usize) {
+    let is_held = |session: &Rc<Session>| session.park_reason() == hold;
     while gateway.sessions.list().iter().filter(|session| is_held(session)).count() != count {
         tokio::task::yield_now().await;
     }

@@ -14,25 +14,25 @@
 //!
 //! With a single shard and no record, a change is an ordinary write.
 
-mod agree;
-mod follow;
+mod propose;
+mod sync;
 
 use tokio::sync::watch;
 
-pub use self::agree::make;
-pub(crate) use self::follow::{applied, run};
+pub use self::propose::change_functions;
+pub(crate) use self::sync::{applied, run};
 
 /// Signals that this shard has installed another version of the function libraries.
-pub(crate) struct Adopted(watch::Sender<()>);
+pub(crate) struct FunctionChanges(watch::Sender<()>);
 
-impl Default for Adopted {
+impl Default for FunctionChanges {
     fn default() -> Self {
-        Adopted(watch::channel(()).0)
+        FunctionChanges(watch::channel(()).0)
     }
 }
 
-impl Adopted {
-    pub(crate) fn announce(&self) {
+impl FunctionChanges {
+    pub(crate) fn notify(&self) {
         self.0.send_replace(());
     }
 

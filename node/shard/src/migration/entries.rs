@@ -14,121 +14,121 @@ use crate::tags::MIGRATION;
 
 /// The outcome of an internal proposal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Fate {
+pub(crate) enum ProposalOutcome {
     /// The entry was applied successfully.
-    Done,
+    Applied,
     /// The entry was applied, but the engine rejected one of its commands.
-    Refused,
+    Rejected,
     /// The entry may or may not be committed.
     Unknown,
 }
 
-type Tell = Box<dyn FnOnce(Fate)>;
+type Callback = Box<dyn FnOnce(ProposalOutcome)>;
 
 /// Callbacks of the proposals in flight, by tag.
 #[derive(Default)]
-pub(crate) struct Entries {
-    last: Cell<u64>,
-    waiting: RefCell<BTreeMap<u64, Tell>>,
+pub(crate) struct PendingProposals {
+    last_tag: Cell<u64>,
+    waiting: RefCell<BTreeMap<u64, Callback>>,
 }
 
-impl Entries {
+impl PendingProposals {
     /// Runs the callback for `tag`. Returns whether there was one.
-    fn settle(&self, tag: Option<u64>, fate: Fate) -> bool {
+    fn complete(&self, tag: Option<u64>, outcome: ProposalOutcome) -> bool {
         let Some(tag) = tag.filter(|tag| MIGRATION.contains(tag)) else { return false };
         let waiting = self.waiting.borrow_mut().remove(&tag);
         let is_known = waiting.is_some();
-        waiting.into_iter().for_each(|tell| tell(fate));
+        waiting.into_iter().for_each(|callback| callback(outcome));
         is_known
     }
 }
 
 /// A change of the state of slots in a shard's log.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Say {
+pub(super) enum SlotTransition {
     Stage,
     Seal,
     Serve,
     Drop,
 }
 
-impl Say {
-    fn word(self) -> &'static [u8] {
+impl SlotTransition {
+    fn keyword(self) -> &'static [u8] {
         match self {
-            Say::Stage => b"stage",
-            Say::Seal => b"seal",
-            Say::Serve => b"serve",
-            Say::Drop => b"drop",
+            SlotTransition::Stage => b"stage",
+            SlotTransition::Seal => b"seal",
+            SlotTransition::Serve => b"serve",
+            SlotTransition::Drop => b"drop",
         }
     }
 }
 
 /// Builds the entry for a slot transition.
-fn change(say: Say, (job, attempt): (JobId, u32), slots: &SlotSet) -> Bytes {
+fn transition_entry(transition: SlotTransition, (job, attempt): (JobId, u32), slots: &SlotSet) -> Bytes {
     let (job, attempt, slots) = (job.to_string(), attempt.to_string(), slots.to_string());
-    let mut words = vec![&b"quoris.slots"[..], say.word(), job.as_bytes(), attempt.as_bytes()];
-    words.extend(slots.split(' ').map(str::as_bytes));
-    encoded(words.into_iter())
+    let mut args = vec![&b"quoris.slots"[..], transition.keyword(), job.as_bytes(), attempt.as_bytes()];
+    args.extend(slots.split(' ').map(str::as_bytes));
+    encoded(args.into_iter())
 }
 
 /// Builds the entry that imports one chunk.
-pub(super) fn import((job, attempt): (JobId, u32), records: &[u8]) -> Bytes {
+pub(super) fn import_entry((job, attempt): (JobId, u32), records: &[u8]) -> Bytes {
     let (job, attempt) = (job.to_string(), attempt.to_string());
-    let words = [b"quoris.import", job.as_bytes(), attempt.as_bytes(), records];
-    encoded(words.into_iter())
+    let args = [b"quoris.import", job.as_bytes(), attempt.as_bytes(), records];
+    encoded(args.into_iter())
 }
 
-fn encoded<'a>(words: impl ExactSizeIterator<Item = &'a [u8]> + Clone) -> Bytes {
-    let mut payload = Vec::with_capacity(words.clone().map(|word| word.len() + 16).sum());
-    encode_command(&mut payload, words);
+fn encoded<'a>(args: impl ExactSizeIterator<Item = &'a [u8]> + Clone) -> Bytes {
+    let mut payload = Vec::with_capacity(args.clone().map(|arg| arg.len() + 16).sum());
+    encode_command(&mut payload, args);
     payload.into()
 }
 
 impl Shard {
     /// Proposes an entry after the client batches proposed so far, and calls `callback` with its
     /// outcome.
-    pub(crate) fn put_and(&self, payload: Bytes, tell: impl FnOnce(Fate) + 'static) {
-        let entries = &self.migrating.entries;
-        let tag = entries.last.get().max(MIGRATION.start) + 1;
-        entries.last.set(tag);
-        entries.waiting.borrow_mut().insert(tag, Box::new(tell));
+    pub(crate) fn propose_with_callback(&self, payload: Bytes, callback: impl FnOnce(ProposalOutcome) + 'static) {
+        let proposals = &self.migration.proposals;
+        let tag = proposals.last_tag.get().max(MIGRATION.start) + 1;
+        proposals.last_tag.set(tag);
+        proposals.waiting.borrow_mut().insert(tag, Box::new(callback));
         self.propose(tag, payload);
     }
 
     /// Proposes a slot transition and waits for its outcome.
-    pub(super) async fn say(&self, say: Say, attempt: (JobId, u32), slots: &SlotSet) -> Fate {
-        self.put(change(say, attempt, slots)).await
+    pub(super) async fn transition_slots(&self, transition: SlotTransition, attempt: (JobId, u32), slots: &SlotSet) -> ProposalOutcome {
+        self.propose_and_wait(transition_entry(transition, attempt, slots)).await
     }
 
     /// Records the users and settings of the cluster in the log, for point-in-time recovery. Returns
     /// whether the entry is known to be committed.
     pub async fn log_cluster_config(&self, text: &[u8]) -> bool {
         self.engine_version() >= quoris_engine::version::BACKUP_COMMANDS
-            && self.put(encoded([b"quoris.config", text].into_iter())).await == Fate::Done
+            && self.propose_and_wait(encoded([b"quoris.config", text].into_iter())).await == ProposalOutcome::Applied
     }
 
     /// Proposes an entry and waits for its outcome.
-    pub(crate) async fn put(&self, payload: Bytes) -> Fate {
-        let (sender, fate) = oneshot::channel();
-        self.put_and(payload, |fate| {
-            let _ = sender.send(fate);
+    pub(crate) async fn propose_and_wait(&self, payload: Bytes) -> ProposalOutcome {
+        let (sender, outcome) = oneshot::channel();
+        self.propose_with_callback(payload, |outcome| {
+            let _ = sender.send(outcome);
         });
-        fate.await.unwrap_or(Fate::Unknown)
+        outcome.await.unwrap_or(ProposalOutcome::Unknown)
     }
 }
 
 /// Completes the proposal with `tag`, which was applied with `failed` failing commands.
 pub(crate) fn applied(shard: &Shard, tag: Option<u64>, failed: usize) {
-    let fate = if failed == 0 { Fate::Done } else { Fate::Refused };
-    if shard.migrating.entries.settle(tag, fate) {
-        shard.migrating.ring();
+    let outcome = if failed == 0 { ProposalOutcome::Applied } else { ProposalOutcome::Rejected };
+    if shard.migration.proposals.complete(tag, outcome) {
+        shard.migration.notify();
     }
 }
 
 /// Completes the proposal with `tag`, which was rejected or whose outcome is unknown.
 pub(crate) fn lost(shard: &Shard, tag: u64) {
-    if shard.migrating.entries.settle(Some(tag), Fate::Unknown) {
-        shard.migrating.ring();
+    if shard.migration.proposals.complete(Some(tag), ProposalOutcome::Unknown) {
+        shard.migration.notify();
     }
 }
 
@@ -137,10 +137,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_change_names_job_attempt_and_slots() {
+    fn transition_entry_encodes_job_attempt_and_slots() {
         let mut slots = SlotSet::default();
-        ["0-9", "12"].iter().for_each(|word| slots.add_range(word).expect("a range"));
-        let entry = change(Say::Seal, (JobId::new([7; 20]), 3), &slots);
+        ["0-9", "12"].iter().for_each(|arg| slots.add_range(arg).expect("a range"));
+        let entry = transition_entry(SlotTransition::Seal, (JobId::new([7; 20]), 3), &slots);
         let expected = format!(
             "*6\r\n$12\r\nquoris.slots\r\n$4\r\nseal\r\n$40\r\n{}\r\n$1\r\n3\r\n$3\r\n0-9\r\n$2\r\n12\r\n",
             "07".repeat(20)

@@ -15,12 +15,12 @@ impl Shard {
     #[inline]
     pub fn serves(&self, slot: Slot) -> bool {
         self.engine.borrow().keyspace().slots().serves(slot)
-            && !self.migrating.closing.borrow().contains(slot)
+            && !self.migration.sealing.borrow().contains(slot)
     }
 
     /// Whether a command for `slot`, which the topology routes to `route`, must wait.
-    pub fn holds_back(&self, slot: Slot, leads: bool, route: &Route) -> bool {
-        if self.migrating.closing.borrow().contains(slot) {
+    pub fn must_hold(&self, slot: Slot, leads: bool, route: &Route) -> bool {
+        if self.migration.sealing.borrow().contains(slot) {
             return true;
         }
         let engine = self.engine.borrow();
@@ -28,9 +28,9 @@ impl Shard {
         let is_here = matches!(route, Route::Local);
         match slots.state(slot) {
             // A redirect before the release would be bounced back by the target.
-            SlotState::Sealed if leads => !self.migrating.released.borrow().contains(slot),
+            SlotState::Sealed if leads => !self.migration.released.borrow().contains(slot),
             SlotState::Served => {
-                !is_here && leads && slots.attempt(slot).is_some_and(|last| self.is_news(last.job))
+                !is_here && leads && slots.attempt(slot).is_some_and(|last| self.is_topology_behind(last.job))
             }
             SlotState::Sealed | SlotState::Staged | SlotState::Dropped => is_here,
         }
@@ -38,7 +38,7 @@ impl Shard {
 
     /// Whether a job that has imported slots, according to the log, is still undecided in this
     /// node's copy of the topology.
-    fn is_news(&self, job: [u8; 20]) -> bool {
+    fn is_topology_behind(&self, job: [u8; 20]) -> bool {
         let topology = self.cluster.topology();
         let home = self.cluster.formation().shard().id;
         let job = topology.migration(JobId::new(job));
@@ -46,41 +46,41 @@ impl Shard {
     }
 
     /// Holds all commands for `slots` while their seal entry is in flight.
-    pub(super) fn close_slots(&self, slots: &SlotSet) {
+    pub(super) fn begin_sealing(&self, slots: &SlotSet) {
         slots.iter().for_each(|slot| {
-            self.migrating.closing.borrow_mut().insert(slot);
+            self.migration.sealing.borrow_mut().insert(slot);
         });
-        self.frontend().slots_turned();
+        self.frontend().on_ownership_change();
     }
 
     /// Undoes [`Shard::begin_sealing`].
-    pub(super) fn open_slots(&self, slots: &SlotSet) {
+    pub(super) fn end_sealing(&self, slots: &SlotSet) {
         slots.iter().for_each(|slot| {
-            self.migrating.closing.borrow_mut().remove(slot);
+            self.migration.sealing.borrow_mut().remove(slot);
         });
-        self.frontend().slots_turned();
+        self.frontend().on_ownership_change();
     }
 
     /// Redirects the held commands for `slots`, which the target now serves.
     pub(super) fn release_slots(&self, slots: &SlotSet) {
         slots.iter().for_each(|slot| {
-            self.migrating.released.borrow_mut().insert(slot);
+            self.migration.released.borrow_mut().insert(slot);
         });
-        self.frontend().slots_turned();
-        self.frontend().slots_left(slots);
+        self.frontend().on_ownership_change();
+        self.frontend().on_slots_migrated(slots);
     }
 
     /// Undoes [`Shard::release_slots`], so that only the log decides about these slots.
     pub(super) fn forget_released(&self, slots: &SlotSet) {
         slots.iter().for_each(|slot| {
-            self.migrating.released.borrow_mut().remove(slot);
+            self.migration.released.borrow_mut().remove(slot);
         });
     }
 
     /// Called when an entry or a snapshot has changed which slots the shard serves.
     pub(crate) fn slots_changed(&self) {
-        self.migrating.has_garbage.set(true);
-        self.frontend().slots_turned();
-        self.migrating.ring();
+        self.migration.has_garbage.set(true);
+        self.frontend().on_ownership_change();
+        self.migration.notify();
     }
 }

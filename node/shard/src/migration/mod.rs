@@ -27,7 +27,7 @@
 //! It then runs, or is redirected to a node that already serves the slot. When a slot leaves,
 //! blocked clients, tracking clients and shard channel subscribers are notified as in Redis.
 
-mod arrival;
+mod receiver;
 mod entries;
 mod holds;
 mod outbox;
@@ -41,50 +41,50 @@ use std::time::Duration;
 
 use quoris_consensus::Backoff;
 use quoris_engine::{SlotSet, SlotState, version};
-use quoris_topology::migration::{Mark, Side};
+use quoris_topology::migration::{LocalSlotState, Side};
 use quoris_topology::{JobId, Migration};
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-use self::arrival::Arrival;
-pub use self::arrival::ShardArrivals;
-use self::entries::Entries;
-pub(crate) use self::entries::{Fate, applied, lost};
+use self::receiver::ImportProgress;
+pub use self::receiver::ShardMigrationHandler;
+use self::entries::PendingProposals;
+pub(crate) use self::entries::{ProposalOutcome, applied, lost};
 use crate::Shard;
-use crate::budget::Chore;
+use crate::budget::BackgroundTask;
 
 /// One step of freeing the keys of dropped slots.
-const PURGE: Chore = Chore::new("slot-purge", 5000);
+const PURGE: BackgroundTask = BackgroundTask::new("slot-purge", 5000);
 /// Pause between purge steps, and poll interval while a paused script borrows the engine.
 const PAUSE: Duration = Duration::from_millis(1);
 /// Waiting tasks recheck after this long, for events that trigger no signal.
-const LOOK: Duration = Duration::from_millis(100);
+const RECHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// In-memory state of the migration jobs that this node takes part in.
-pub(crate) struct Migrating {
-    entries: Entries,
+pub(crate) struct MigrationState {
+    proposals: PendingProposals,
     /// Slots whose seal entry is in flight. No write to them may follow it in the log.
-    closing: RefCell<SlotSet>,
+    sealing: RefCell<SlotSet>,
     /// Slots that are still sealed here but already served by the target.
     released: RefCell<SlotSet>,
-    arrivals: RefCell<BTreeMap<JobId, Rc<Arrival>>>,
-    bell: watch::Sender<()>,
+    imports: RefCell<BTreeMap<JobId, Rc<ImportProgress>>>,
+    signal: watch::Sender<()>,
     /// Whether dropped slots may have keys left to free.
     has_garbage: Cell<bool>,
-    accepted: mpsc::UnboundedSender<arrival::Accepted>,
-    inbox: RefCell<Option<mpsc::UnboundedReceiver<arrival::Accepted>>>,
+    accepted: mpsc::UnboundedSender<receiver::IncomingStream>,
+    inbox: RefCell<Option<mpsc::UnboundedReceiver<receiver::IncomingStream>>>,
 }
 
-impl Default for Migrating {
+impl Default for MigrationState {
     fn default() -> Self {
         let (accepted, inbox) = mpsc::unbounded_channel();
-        Migrating {
-            entries: Entries::default(),
-            closing: RefCell::default(),
+        MigrationState {
+            proposals: PendingProposals::default(),
+            sealing: RefCell::default(),
             released: RefCell::default(),
-            arrivals: RefCell::default(),
-            bell: watch::channel(()).0,
+            imports: RefCell::default(),
+            signal: watch::channel(()).0,
             has_garbage: Cell::new(false),
             accepted,
             inbox: RefCell::new(Some(inbox)),
@@ -92,40 +92,40 @@ impl Default for Migrating {
     }
 }
 
-impl Migrating {
+impl MigrationState {
     /// Wakes all tasks that wait for a job to become unblocked.
-    pub(crate) fn ring(&self) {
-        self.bell.send_replace(());
+    pub(crate) fn notify(&self) {
+        self.signal.send_replace(());
     }
 }
 
 /// Receives [`MigrationState::notify`] signals.
-struct Bell(watch::Receiver<()>);
+struct ChangeSignal(watch::Receiver<()>);
 
-impl Bell {
-    fn of(shard: &Shard) -> Bell {
-        Bell(shard.migrating.bell.subscribe())
+impl ChangeSignal {
+    fn subscribe(shard: &Shard) -> ChangeSignal {
+        ChangeSignal(shard.migration.signal.subscribe())
     }
 
     /// Discards earlier signals. Call it before checking a condition.
-    fn listen(&mut self) {
+    fn mark_seen(&mut self) {
         self.0.borrow_and_update();
     }
 
     /// Waits for a signal since [`ChangeSignal::mark_seen`], or for [`RECHECK_INTERVAL`].
-    async fn rung(&mut self) {
-        let _ = timeout(LOOK, self.0.changed()).await;
+    async fn wait(&mut self) {
+        let _ = timeout(RECHECK_INTERVAL, self.0.changed()).await;
     }
 }
 
 /// Whether all members support migration entries. An older release would stop at one.
-fn is_known_to_all(shard: &Shard) -> bool {
+fn is_supported(shard: &Shard) -> bool {
     shard.engine_version() >= version::MIGRATION
 }
 
 /// Identifies a spawned task.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Part {
+enum TaskId {
     Job(JobId, Side),
     Stream,
 }
@@ -133,32 +133,32 @@ enum Part {
 /// Spawns a task for each job side that this node leads and for each incoming stream. Runs until
 /// dropped.
 pub(crate) async fn run(shard: Rc<Shard>) {
-    let Some(mut inbox) = shard.migrating.inbox.take() else { return };
-    let (mut standing, mut topology) = (shard.group().watch(), shard.cluster().changes());
-    let mut tasks: JoinSet<Part> = JoinSet::new();
-    let mut attended = BTreeSet::new();
+    let Some(mut inbox) = shard.migration.inbox.take() else { return };
+    let (mut raft_state, mut topology) = (shard.group().watch(), shard.cluster().changes());
+    let mut tasks: JoinSet<TaskId> = JoinSet::new();
+    let mut running = BTreeSet::new();
     loop {
-        standing.borrow_and_update();
+        raft_state.borrow_and_update();
         topology.borrow_and_update();
-        shard.migrating.ring();
-        for (id, side) in duties(&shard) {
-            if attended.insert(Part::Job(id, side)) {
-                tasks.spawn_local(attend(Rc::clone(&shard), id, side));
+        shard.migration.notify();
+        for (id, side) in open_jobs(&shard) {
+            if running.insert(TaskId::Job(id, side)) {
+                tasks.spawn_local(run_job(Rc::clone(&shard), id, side));
             }
         }
         tokio::select! {
-            gone = standing.changed() => if gone.is_err() { return },
+            gone = raft_state.changed() => if gone.is_err() { return },
             gone = topology.changed() => if gone.is_err() { return },
             accepted = inbox.recv() => {
                 let Some(accepted) = accepted else { return };
                 let shard = Rc::downgrade(&shard);
                 tasks.spawn_local(async move {
-                    arrival::receive(shard, accepted).await;
-                    Part::Stream
+                    receiver::receive(shard, accepted).await;
+                    TaskId::Stream
                 });
             }
             Some(ended) = tasks.join_next(), if !tasks.is_empty() => match ended {
-                Ok(part) => { attended.remove(&part); }
+                Ok(task) => { running.remove(&task); }
                 Err(error) => tracing::error!(%error, "migration task failed"),
             },
         }
@@ -166,43 +166,43 @@ pub(crate) async fn run(shard: Rc<Shard>) {
 }
 
 /// Returns the unsettled job sides of this shard, if this node is its leader.
-fn duties(shard: &Shard) -> Vec<(JobId, Side)> {
+fn open_jobs(shard: &Shard) -> Vec<(JobId, Side)> {
     if !shard.group().is_leader() {
         return Vec::new();
     }
     let cluster = shard.cluster();
-    let (topology, home) = (cluster.topology(), cluster.formation().shard().id);
+    let (topology, own_shard) = (cluster.topology(), cluster.formation().shard().id);
     let sides = |job: &Migration| {
-        let source = (job.from == home && !job.source_settled).then_some((job.id, Side::Source));
-        let target = (job.to == home && !job.target_settled).then_some((job.id, Side::Target));
+        let source = (job.from == own_shard && !job.source_settled).then_some((job.id, Side::Source));
+        let target = (job.to == own_shard && !job.target_settled).then_some((job.id, Side::Target));
         source.into_iter().chain(target)
     };
     topology.migrations().iter().flat_map(sides).collect()
 }
 
 /// Drives one side of a job until it is finished or this node loses leadership.
-async fn attend(shard: Rc<Shard>, id: JobId, side: Side) -> Part {
-    let office = Office::new(shard, id);
+async fn run_job(shard: Rc<Shard>, id: JobId, side: Side) -> TaskId {
+    let ctx = LeaderJobContext::new(shard, id);
     // The state of the slots is known only after the log has been applied.
-    if office.shard.group().renew_lease().await.is_err() {
-        sleep(LOOK).await;
+    if ctx.shard.group().renew_lease().await.is_err() {
+        sleep(RECHECK_INTERVAL).await;
     } else if side == Side::Source {
-        source::attend(&office).await;
+        source::run(&ctx).await;
     } else {
-        target::attend(&office).await;
+        target::run(&ctx).await;
     }
-    Part::Job(id, side)
+    TaskId::Job(id, side)
 }
 
 /// A leader's context for one job, valid for one term.
-struct Office {
+struct LeaderJobContext {
     shard: Rc<Shard>,
     id: JobId,
     term: u64,
     backoff: RefCell<Backoff>,
 }
 
-impl Office {
+impl LeaderJobContext {
     fn new(shard: Rc<Shard>, id: JobId) -> Self {
         let term = shard.group().term();
         let backoff = RefCell::new(shard.cluster().retry_backoff());
@@ -224,18 +224,18 @@ impl Office {
     }
 
     /// Returns the job's state according to this shard's log, and the slots that are in that state.
-    fn mark(&self, job: &Migration) -> (Mark, SlotSet) {
+    fn mark(&self, job: &Migration) -> (LocalSlotState, SlotSet) {
         let engine = self.shard.engine.borrow();
         let slots = engine.keyspace().slots();
-        let mut mark = Mark::None;
+        let mut mark = LocalSlotState::None;
         let marked = job.slots().filter_map(|slot| {
             let slot = quoris_engine::Slot::new(slot.get())?;
             let state = slots.state(slot);
             let attempt =
                 slots.attempt(slot).filter(|attempt| attempt.job == *self.id.as_bytes())?;
             mark = match state {
-                SlotState::Sealed => Mark::Sealed(attempt.number as u32),
-                SlotState::Staged => Mark::Staged(attempt.number as u32),
+                SlotState::Sealed => LocalSlotState::Sealed(attempt.number as u32),
+                SlotState::Staged => LocalSlotState::Staged(attempt.number as u32),
                 SlotState::Served | SlotState::Dropped => return None,
             };
             Some(slot)
@@ -252,17 +252,17 @@ fn slots_of(job: &Migration) -> SlotSet {
 
 /// Frees the keys of dropped slots in steps, on every replica. Runs until dropped.
 pub(crate) async fn purge(shard: Rc<Shard>) {
-    let mut bell = Bell::of(&shard);
+    let mut signal = ChangeSignal::subscribe(&shard);
     loop {
-        bell.listen();
-        while shard.migrating.has_garbage.get() {
+        signal.mark_seen();
+        while shard.migration.has_garbage.get() {
             let is_clean = shard.step(&PURGE, |work| {
                 shard.engine.try_borrow_mut().is_ok_and(|mut engine| engine.purge(work))
             });
-            shard.migrating.has_garbage.set(!is_clean);
+            shard.migration.has_garbage.set(!is_clean);
             sleep(PAUSE).await;
         }
-        if bell.0.changed().await.is_err() {
+        if signal.0.changed().await.is_err() {
             return;
         }
     }

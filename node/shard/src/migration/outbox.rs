@@ -22,12 +22,12 @@ pub(super) struct Outbox {
 #[derive(Default)]
 struct State {
     /// Oldest first.
-    parcels: VecDeque<Bytes>,
+    chunks: VecDeque<Bytes>,
     bytes: usize,
     /// Number of the last acknowledged chunk.
-    confirmed: u64,
+    acked: u64,
     /// How many of the chunks the current stream has sent.
-    taken: usize,
+    sent: usize,
     /// Id of the current stream.
     stream: u64,
     waker: Option<Waker>,
@@ -45,7 +45,7 @@ impl Outbox {
     pub(super) fn push(&self, records: Vec<u8>) {
         let state = &mut *self.state.borrow_mut();
         state.bytes += records.len();
-        state.parcels.push_back(records.into());
+        state.chunks.push_back(records.into());
         state.wake();
     }
 
@@ -56,7 +56,7 @@ impl Outbox {
 
     /// Whether all chunks are acknowledged.
     pub(super) fn is_empty(&self) -> bool {
-        self.state.borrow().parcels.is_empty()
+        self.state.borrow().chunks.is_empty()
     }
 
     /// Bytes of unacknowledged chunks.
@@ -66,16 +66,16 @@ impl Outbox {
 
     /// Acknowledges all chunks up to `number`. Returns false if it is beyond the last chunk or
     /// below an earlier acknowledgment.
-    pub(super) fn confirm(&self, number: u64) -> bool {
+    pub(super) fn ack(&self, number: u64) -> bool {
         let state = &mut *self.state.borrow_mut();
-        let Some(count) = number.checked_sub(state.confirmed) else { return false };
+        let Some(count) = number.checked_sub(state.acked) else { return false };
         let count = count as usize;
-        if count > state.parcels.len() {
+        if count > state.chunks.len() {
             return false;
         }
-        state.bytes -= state.parcels.drain(..count).map(|parcel| parcel.len()).sum::<usize>();
-        state.confirmed = number;
-        state.taken = state.taken.saturating_sub(count);
+        state.bytes -= state.chunks.drain(..count).map(|chunk| chunk.len()).sum::<usize>();
+        state.acked = number;
+        state.sent = state.sent.saturating_sub(count);
         true
     }
 
@@ -84,24 +84,24 @@ impl Outbox {
     pub(super) fn begin_stream(&self) -> u64 {
         let state = &mut *self.state.borrow_mut();
         state.stream += 1;
-        state.taken = 0;
+        state.sent = 0;
         state.wake();
         state.stream
     }
 
     /// Returns the next chunk for `stream`, or `None` if a newer stream has replaced it.
-    pub(super) fn poll_parcel(&self, stream: u64, cx: &mut Context<'_>) -> Poll<Option<Parcel>> {
+    pub(super) fn poll_chunk(&self, stream: u64, cx: &mut Context<'_>) -> Poll<Option<Parcel>> {
         let state = &mut *self.state.borrow_mut();
         if state.stream != stream {
             return Poll::Ready(None);
         }
-        let Some(records) = state.parcels.get(state.taken) else {
+        let Some(records) = state.chunks.get(state.sent) else {
             state.waker = Some(cx.waker().clone());
             return Poll::Pending;
         };
         let records = records.clone();
-        state.taken += 1;
-        let number = state.confirmed + state.taken as u64;
+        state.sent += 1;
+        let number = state.acked + state.sent as u64;
         Poll::Ready(Some(Parcel { opening: None, number, records, now_ms: 0 }))
     }
 }
@@ -111,23 +111,23 @@ mod tests {
     use super::*;
 
     fn taken(outbox: &Outbox, stream: u64) -> Option<u64> {
-        match outbox.poll_parcel(stream, &mut Context::from_waker(Waker::noop())) {
-            Poll::Ready(parcel) => parcel.map(|parcel| parcel.number),
+        match outbox.poll_chunk(stream, &mut Context::from_waker(Waker::noop())) {
+            Poll::Ready(chunk) => chunk.map(|chunk| chunk.number),
             Poll::Pending => Some(0),
         }
     }
 
     #[test]
-    fn a_new_stream_begins_behind_what_was_confirmed() {
+    fn new_stream_resumes_after_the_last_ack() {
         let outbox = Outbox::default();
         (0..4).for_each(|_| outbox.push(vec![0; 10]));
         let old = outbox.begin_stream();
         assert_eq!([taken(&outbox, old), taken(&outbox, old)], [Some(1), Some(2)]);
-        assert!(outbox.confirm(1) && outbox.confirm(1) && !outbox.confirm(0) && !outbox.confirm(5));
+        assert!(outbox.ack(1) && outbox.ack(1) && !outbox.ack(0) && !outbox.ack(5));
         assert_eq!((outbox.bytes(), taken(&outbox, old)), (30, Some(3)));
         let new = outbox.begin_stream();
         assert_eq!((taken(&outbox, old), taken(&outbox, new)), (None, Some(2)));
-        assert!(outbox.confirm(4));
+        assert!(outbox.ack(4));
         assert_eq!((outbox.bytes(), taken(&outbox, new)), (0, Some(0)));
         outbox.push(vec![0; WINDOW_BYTES]);
         assert_eq!((outbox.has_room(), taken(&outbox, new)), (false, Some(5)));

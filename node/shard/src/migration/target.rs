@@ -1,45 +1,45 @@
 //! The target leader's side of a migration. Incoming chunks are handled by [`super::receiver`].
 
-use quoris_topology::migration::{Mark, Side, Step, TargetDuty};
+use quoris_topology::migration::{LocalSlotState, Side, Step, TargetAction};
 
-use super::entries::{Fate, Say};
-use super::{Bell, Office};
+use super::entries::{ProposalOutcome, SlotTransition};
+use super::{ChangeSignal, LeaderJobContext};
 
 /// Performs the actions that the job record and the log call for, until the job is finished here.
-pub(super) async fn attend(office: &Office) {
-    let mut bell = Bell::of(&office.shard);
+pub(super) async fn run(ctx: &LeaderJobContext) {
+    let mut signal = ChangeSignal::subscribe(&ctx.shard);
     loop {
-        bell.listen();
-        let Some(job) = office.job() else { return };
-        let (mark, slots) = office.mark(&job);
+        signal.mark_seen();
+        let Some(job) = ctx.job() else { return };
+        let (mark, slots) = ctx.mark(&job);
         let attempt = match mark {
-            Mark::Staged(attempt) | Mark::Sealed(attempt) => attempt,
-            Mark::None => 0,
+            LocalSlotState::Staged(attempt) | LocalSlotState::Sealed(attempt) => attempt,
+            LocalSlotState::None => 0,
         };
-        let say = match job.target_duty(mark) {
-            TargetDuty::Keep if office.shard.is_out_of_memory() => {
+        let transition = match job.target_action(mark) {
+            TargetAction::Receive if ctx.shard.is_out_of_memory() => {
                 let reason = "the target has reached its maxmemory".to_owned();
-                office.decide(Step::Cancel { reason }).await;
-                bell.rung().await;
+                ctx.propose_step(Step::Cancel { reason }).await;
+                signal.wait().await;
                 continue;
             }
             // The slots are staged when the source opens its stream.
-            TargetDuty::Wait | TargetDuty::Stage | TargetDuty::Keep => {
-                bell.rung().await;
+            TargetAction::Wait | TargetAction::Stage | TargetAction::Receive => {
+                signal.wait().await;
                 continue;
             }
-            TargetDuty::Serve => Say::Serve,
-            TargetDuty::Discard => Say::Drop,
-            TargetDuty::Settle => {
-                office.shard.cluster().settle(office.id, Side::Target).await;
-                bell.rung().await;
+            TargetAction::Serve => SlotTransition::Serve,
+            TargetAction::Discard => SlotTransition::Drop,
+            TargetAction::Settle => {
+                ctx.shard.cluster().settle_migration(ctx.id, Side::Target).await;
+                signal.wait().await;
                 continue;
             }
-            TargetDuty::Rest => return,
+            TargetAction::Done => return,
         };
-        if office.shard.say(say, (office.id, attempt), &slots).await != Fate::Done {
-            tracing::warn!(job = %office.id, transition = ?say, "failed to apply a slot transition");
-            office.back_off().await;
+        if ctx.shard.transition_slots(transition, (ctx.id, attempt), &slots).await != ProposalOutcome::Applied {
+            tracing::warn!(job = %ctx.id, transition = ?transition, "failed to apply a slot transition");
+            ctx.back_off().await;
         }
     }
 }

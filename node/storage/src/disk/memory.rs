@@ -18,7 +18,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use self::state::State;
-use super::{Disk, DiskFile, DiskLock, OpenMode, Strain};
+use super::{Disk, DiskFile, DiskLock, OpenMode, IoPressure};
 
 /// An error to inject.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -105,8 +105,8 @@ impl MemoryDisk {
     }
 
     /// Clears all injected faults, including the full and slow states.
-    pub fn mend(&self) {
-        self.state().faults.mend();
+    pub fn clear_faults(&self) {
+        self.state().faults.clear();
     }
 
     /// Number of injected errors returned so far.
@@ -234,10 +234,10 @@ impl DiskFile for MemoryFile {
         self.live()?.sync(self.inode)
     }
 
-    fn strain(&self) -> Strain {
+    fn io_pressure(&self) -> IoPressure {
         match self.live() {
-            Ok(state) if state.faults.is_slow => Strain::Slow,
-            _ => Strain::None,
+            Ok(state) if state.faults.is_slow => IoPressure::Slow,
+            _ => IoPressure::None,
         }
     }
 }

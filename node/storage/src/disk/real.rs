@@ -9,16 +9,16 @@ use std::sync::LazyLock;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
-use super::{Disk, DiskFile, DiskLock, OpenMode, Strain, parent};
+use super::{Disk, DiskFile, DiskLock, OpenMode, IoPressure, parent};
 
 /// A write to the page cache takes microseconds. One that takes this long has blocked.
-const WAIT_MIN: Duration = Duration::from_millis(3);
+const SLOW_WRITE_THRESHOLD: Duration = Duration::from_millis(3);
 /// How long the disk counts as slow after that: the kernel is writing back or committing the file
 /// system journal.
 const SLOW_FOR: Duration = Duration::from_secs(1);
 
 /// I/O pressure across all files of this process, which usually share a disk.
-static STRAIN: LazyLock<Shared> = LazyLock::new(|| Shared {
+static PRESSURE: LazyLock<Shared> = LazyLock::new(|| Shared {
     base: Instant::now(),
     syncing: AtomicUsize::new(0),
     slow_until: AtomicU64::new(0),
@@ -120,9 +120,9 @@ impl DiskFile for RealFile {
         let begun = Instant::now();
         let written = self.0.write_all_at(bytes, offset);
         // A large write is slow even without blocking.
-        if begun.elapsed() >= WAIT_MIN && bytes.len() <= 1 << 20 {
-            let until = STRAIN.now() + SLOW_FOR.as_nanos() as u64;
-            STRAIN.slow_until.store(until, Ordering::Relaxed);
+        if begun.elapsed() >= SLOW_WRITE_THRESHOLD && bytes.len() <= 1 << 20 {
+            let until = PRESSURE.now() + SLOW_FOR.as_nanos() as u64;
+            PRESSURE.slow_until.store(until, Ordering::Relaxed);
         }
         written
     }
@@ -140,19 +140,19 @@ impl DiskFile for RealFile {
     }
 
     fn sync_data(&self) -> io::Result<()> {
-        STRAIN.syncing.fetch_add(1, Ordering::Relaxed);
+        PRESSURE.syncing.fetch_add(1, Ordering::Relaxed);
         let synced = self.0.sync_data();
-        STRAIN.syncing.fetch_sub(1, Ordering::Relaxed);
+        PRESSURE.syncing.fetch_sub(1, Ordering::Relaxed);
         synced
     }
 
-    fn strain(&self) -> Strain {
-        if STRAIN.now() < STRAIN.slow_until.load(Ordering::Relaxed) {
-            Strain::Slow
-        } else if STRAIN.syncing.load(Ordering::Relaxed) > 0 {
-            Strain::Syncing
+    fn io_pressure(&self) -> IoPressure {
+        if PRESSURE.now() < PRESSURE.slow_until.load(Ordering::Relaxed) {
+            IoPressure::Slow
+        } else if PRESSURE.syncing.load(Ordering::Relaxed) > 0 {
+            IoPressure::Syncing
         } else {
-            Strain::None
+            IoPressure::None
         }
     }
 }

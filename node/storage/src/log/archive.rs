@@ -25,15 +25,15 @@ use std::sync::Arc;
 use super::error::LogError;
 use super::record::{self, Head, Record, RecordKind};
 use super::segment::{HEADER_BYTES, Header, Name, name, parse_name};
-use super::stretch::Stretch;
+use super::range::LogRange;
 use super::tail::{LogItem, LogTail};
 use super::watermark::Watermarks;
 use crate::disk::{Disk, DiskFile, OpenMode, replace_file};
-use crate::frame::Place;
+use crate::frame::FramePosition;
 use crate::{read_file, utc};
 
 /// Size of one write.
-const PIECE_BYTES: usize = 1 << 20;
+const CHUNK_BYTES: usize = 1 << 20;
 
 const MANIFEST: &str = "manifest.txt";
 const WATERMARK_PREFIX: &str = "watermark-";
@@ -44,7 +44,7 @@ const TITLE: &str = "\
 ";
 
 /// Whether `name` is one of the non-segment files of an archive.
-pub(super) fn is_beside(name: &str) -> bool {
+pub(super) fn is_auxiliary_file(name: &str) -> bool {
     name == MANIFEST
         || name.starts_with(WATERMARK_PREFIX)
         || Path::new(name).extension().is_some_and(|it| it == "tmp")
@@ -92,7 +92,7 @@ impl Archive {
         let names = self.disk.list(&self.dir);
         let names = names.map_err(LogError::io("list the directory", &self.dir))?;
         let segment = |name: &String| match parse_name(name)? {
-            Name::Segment { first, life: last } => {
+            Name::Segment { first, sequence: last } => {
                 Some(ArchivedSegment { first, last, path: self.dir.join(name) })
             }
             _ => None,
@@ -106,27 +106,27 @@ impl Archive {
     /// # Errors
     /// [`LogError::Io`], or [`LogError::OutOfOrder`] if the log lacks the entries, for example
     /// after a concurrent purge.
-    pub fn add(&self, log: &Path, stretch: &Stretch, node: &str) -> Result<(), LogError> {
-        let there = self.segments()?;
+    pub fn add(&self, log: &Path, range: &LogRange, node: &str) -> Result<(), LogError> {
+        let existing = self.segments()?;
         let create = self.disk.create_dir_all(&self.dir);
         create.map_err(LogError::io("create the directory", &self.dir))?;
         let path = self.dir.join(format!("{node}.tmp"));
-        let mut writer = Writer::begin(&*self.disk, &path, stretch, there.last())?;
-        let copied = writer.copy(LogTail::starting_at(self.disk.clone(), log, stretch.first));
+        let mut writer = Writer::begin(&*self.disk, &path, range, existing.last())?;
+        let copied = writer.copy(LogTail::starting_at(self.disk.clone(), log, range.first));
         if copied.is_err() {
             // Remove the partial file, because the archive may be full.
             let _ = self.disk.remove_file(&path);
         }
         copied?;
-        let name = name(stretch.first, stretch.last);
-        let line = writer.line();
+        let name = name(range.first, range.last);
+        let line = writer.manifest_line();
         let publish = || {
             self.disk.rename(&path, &self.dir.join(&name))?;
             self.disk.sync_dir(&self.dir)
         };
         publish().map_err(LogError::io("rename the segment", &path))?;
-        self.remove_doubles()?;
-        self.note(&line)
+        self.remove_duplicates()?;
+        self.append_to_manifest(&line)
     }
 
     /// Atomically replaces the watermarks of `node`.
@@ -178,7 +178,7 @@ impl Archive {
     }
 
     /// Removes segments that another one contains.
-    fn remove_doubles(&self) -> Result<(), LogError> {
+    fn remove_duplicates(&self) -> Result<(), LogError> {
         let segments = self.segments()?;
         for one in &segments {
             let contains = |other: &ArchivedSegment| {
@@ -192,7 +192,7 @@ impl Archive {
         Ok(())
     }
 
-    fn note(&self, line: &str) -> Result<(), LogError> {
+    fn append_to_manifest(&self, line: &str) -> Result<(), LogError> {
         let mut text = self.manifest();
         if text.is_empty() {
             text.extend_from_slice(TITLE.as_bytes());
@@ -214,7 +214,7 @@ impl Archive {
 
 /// A segment that is being written.
 struct Writer<'a> {
-    stretch: &'a Stretch,
+    range: &'a LogRange,
     path: &'a Path,
     file: Box<dyn DiskFile>,
     buffer: Vec<u8>,
@@ -230,34 +230,34 @@ impl<'a> Writer<'a> {
     fn begin(
         disk: &dyn Disk,
         path: &'a Path,
-        stretch: &'a Stretch,
+        range: &'a LogRange,
         before: Option<&ArchivedSegment>,
     ) -> Result<Writer<'a>, LogError> {
-        let follows = before.filter(|before| before.last + 1 == stretch.first);
+        let follows = before.filter(|before| before.last + 1 == range.first);
         let len = follows.and_then(|it| disk.open(&it.path, OpenMode::Read).ok()?.len().ok());
         let header = Header {
-            first: stretch.first,
-            life: stretch.last,
+            first: range.first,
+            sequence: range.last,
             previous: Some(follows.zip(len).map_or((0, 0), |(before, len)| (before.last, len))),
             relaxed: false,
             recycled: false,
         };
         let file = disk.open(path, OpenMode::Truncate);
         let file = file.map_err(LogError::io("create the segment", path))?;
-        let (buffer, next) = (header.encode().to_vec(), stretch.first);
+        let (buffer, next) = (header.encode().to_vec(), range.first);
         assert_eq!(buffer.len(), HEADER_BYTES);
-        Ok(Writer { stretch, path, file, buffer, written: 0, next, times: None })
+        Ok(Writer { range, path, file, buffer, written: 0, next, times: None })
     }
 
     /// Copies the entries from `log` and syncs the file.
     fn copy(&mut self, mut log: LogTail) -> Result<(), LogError> {
-        let (mut outcome, last) = (Ok(()), self.stretch.last);
+        let (mut outcome, last) = (Ok(()), self.range.last);
         let read = log.read_while(|item| {
             if let LogItem::Record(record) = item
                 && record.index == self.next
-                && self.stretch.term_of(record.index) == Some(record.term)
+                && self.range.term_of(record.index) == Some(record.term)
             {
-                outcome = self.take(&record);
+                outcome = self.append(&record);
             }
             outcome.is_ok() && self.next <= last
         });
@@ -272,16 +272,16 @@ impl<'a> Writer<'a> {
         self.file.sync_data().map_err(LogError::io("sync the segment", self.path))
     }
 
-    fn take(&mut self, record: &Record) -> Result<(), LogError> {
+    fn append(&mut self, record: &Record) -> Result<(), LogError> {
         let offset = self.written + self.buffer.len() as u64;
-        let place = Place { file: self.stretch.last, offset };
-        record::encode(&mut self.buffer, &Head::of(record), &record.payload, place, 0);
+        let position = FramePosition { file: self.range.last, offset };
+        record::encode(&mut self.buffer, &Head::of(record), &record.payload, position, 0);
         self.next += 1;
         if record.kind == RecordKind::Batch {
             let now_ms = record.stamp.now_ms;
             self.times = Some((self.times.map_or(now_ms, |(first, _)| first), now_ms));
         }
-        if self.buffer.len() < PIECE_BYTES { Ok(()) } else { self.flush() }
+        if self.buffer.len() < CHUNK_BYTES { Ok(()) } else { self.flush() }
     }
 
     fn flush(&mut self) -> Result<(), LogError> {
@@ -293,8 +293,8 @@ impl<'a> Writer<'a> {
     }
 
     /// Formats this segment's line in the manifest.
-    fn line(&self) -> String {
-        let Stretch { first, last, .. } = self.stretch;
+    fn manifest_line(&self) -> String {
+        let LogRange { first, last, .. } = self.range;
         let [from, until] = match self.times {
             Some((from, until)) => [from, until].map(utc::format),
             None => ["-", "-"].map(str::to_owned),

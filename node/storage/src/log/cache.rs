@@ -42,7 +42,7 @@ impl Cache {
     }
 
     /// Evicts the oldest records up to `index` until at most `bytes` are cached.
-    pub fn release(&mut self, index: u64, bytes: usize) {
+    pub fn evict(&mut self, index: u64, bytes: usize) {
         while self.bytes > bytes && self.first_index().is_some_and(|first| first <= index) {
             self.pop_front();
         }

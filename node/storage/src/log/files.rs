@@ -22,9 +22,9 @@ const ROLL_OVERDUE: u64 = 8;
 /// off the node thread.
 #[derive(Debug, Default)]
 #[must_use = "the files stay until the next start"]
-pub struct Surplus(pub(super) Vec<(PathBuf, Arc<SegmentFile>)>);
+pub struct ObsoleteFiles(pub(super) Vec<(PathBuf, Arc<SegmentFile>)>);
 
-impl Surplus {
+impl ObsoleteFiles {
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
@@ -47,13 +47,13 @@ impl Log {
     /// Starts a segment for `next` if there is none or the newest is full.
     pub(super) fn roll_if_due(&mut self, next: u64) -> Result<(), LogError> {
         let Some(newest) = self.segments.last() else { return self.roll(next) };
-        let other_way = newest.relaxed != self.relaxed;
+        let mode_changed = newest.relaxed != self.relaxed;
         // Names must ascend, and `next` may be lower after a truncation of the whole log.
-        if newest.len < self.options.segment_bytes && !other_way || next < newest.first {
+        if newest.len < self.options.segment_bytes && !mode_changed || next < newest.first {
             return Ok(());
         }
-        let patient = newest.len < ROLL_OVERDUE * self.options.segment_bytes.max(self.largest);
-        if !self.relaxed && patient && self.unsynced_bytes() > ROLL_UNSYNCED_BYTES_MAX {
+        let may_postpone = newest.len < ROLL_OVERDUE * self.options.segment_bytes.max(self.largest);
+        if !self.relaxed && may_postpone && self.unsynced_bytes() > ROLL_UNSYNCED_BYTES_MAX {
             return Ok(());
         }
         self.roll(next)
@@ -61,7 +61,7 @@ impl Log {
 
     fn roll(&mut self, first: u64) -> Result<(), LogError> {
         match self.segments.last() {
-            Some(newest) if newest.relaxed && self.relaxed => self.sync.owe(&newest.file),
+            Some(newest) if newest.relaxed && self.relaxed => self.sync.mark_dirty(&newest.file),
             _ => self.sync_ticket().run().map_err(LogError::io("sync the segment", &self.dir))?,
         }
         let created = self.create(first);
@@ -73,13 +73,13 @@ impl Log {
         let spare = self.spares.pop_front();
         let header = Header {
             first,
-            life: self.life_next,
-            previous: newest.map(|it| (it.life, it.len)).or(self.purged.map(|_| (0, 0))),
+            sequence: self.next_sequence,
+            previous: newest.map(|it| (it.sequence, it.len)).or(self.purged.map(|_| (0, 0))),
             relaxed: self.relaxed,
             recycled: spare.is_some(),
         };
         let base = newest.map_or(0, Segment::end);
-        self.life_next += 1;
+        self.next_sequence += 1;
         let segment = Segment::create(&self.disk, &self.dir, header, base, spare.as_ref())?;
         if self.relaxed && newest.is_none_or(|newest| !newest.relaxed) {
             // Sync the header, because no relaxed predecessor shows that this segment may be torn.
@@ -99,7 +99,7 @@ impl Log {
             return Ok(());
         }
         for removed in &self.segments[keeper + 1..] {
-            self.sync.forgive(&removed.file);
+            self.sync.forget_file(&removed.file);
         }
         let ticket = SyncTicket::new(
             Some(self.segments[keeper].file.clone()),
@@ -118,17 +118,17 @@ impl Log {
     /// Returns the error of [`Purge::run`](super::Purge::run). The log then allows only reads.
     pub fn end_purge(&mut self, purged: Result<Purged, LogError>) -> Result<(), LogError> {
         let purged = purged.inspect_err(|error| self.sync.fail(&error.to_string()))?;
-        if let Some(written) = purged.all_of {
-            self.sync.reached(written);
+        if let Some(written) = purged.emptied_at {
+            self.sync.advance_to(written);
             if let Some((watermark, (index, term))) = self.sync.watermark.get().zip(self.purged) {
                 watermark.raise(Position { term, index });
             }
         }
         let mut bytes: u64 = self.spares.iter().map(|spare| spare.bytes).sum();
         for (spare, file) in purged.files {
-            let is_free = self.sync.forgive(&file);
+            let is_free = self.sync.forget_file(&file);
             if !is_free || bytes + spare.bytes > self.options.spare_bytes {
-                self.surplus.0.push((spare.path, file));
+                self.obsolete.0.push((spare.path, file));
                 continue;
             }
             bytes += spare.bytes;

@@ -29,20 +29,20 @@ pub(super) struct Run {
 pub(super) struct Index {
     runs: VecDeque<Run>,
     /// Whether the last run was truncated, so that the next record starts a new one.
-    cut: bool,
+    is_truncated: bool,
 }
 
 impl Index {
     /// Adds an appended record, given as the run that it would start.
-    pub fn note(&mut self, run: Run) {
+    pub fn push(&mut self, run: Run) {
         let joins = self.runs.back().is_some_and(|last| {
-            !self.cut
+            !self.is_truncated
                 && (last.term, last.segment) == (run.term, run.segment)
                 && run.offset - last.offset < RUN_BYTES
         });
         if !joins {
             self.runs.push_back(run);
-            self.cut = false;
+            self.is_truncated = false;
         }
     }
 
@@ -67,7 +67,7 @@ impl Index {
     /// Forgets `index` and everything after it.
     pub fn truncate(&mut self, index: u64) {
         while self.runs.pop_back_if(|run| run.index >= index).is_some() {}
-        self.cut = true;
+        self.is_truncated = true;
     }
 
     /// Forgets the runs that end at or before `index`.

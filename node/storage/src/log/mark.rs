@@ -21,7 +21,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use super::error::LogError;
-use crate::disk::{Disk, DiskFile, OpenMode, parent, write_again};
+use crate::disk::{Disk, DiskFile, OpenMode, parent, redirty};
 
 /// The name of the file.
 pub(super) const NAME: &str = "purged";
@@ -32,7 +32,7 @@ const SLOT_DISTANCE: u64 = 4096;
 
 /// The start of the log after a purge.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Mark {
+pub(super) struct PurgeMark {
     /// Index and term of the last position that is purged.
     pub purged: (u64, u64),
     /// Whether the oldest remaining segment is relaxed. Its own header may not have reached the
@@ -43,22 +43,22 @@ pub(super) struct Mark {
 /// Shared handle to the mark file, which is created on first use. The lock on its [`MarkWriter`]
 /// serializes purges across threads.
 #[derive(Clone, Debug)]
-pub(super) struct MarkFile(Arc<Mutex<Marker>>);
+pub(super) struct MarkFile(Arc<Mutex<MarkWriter>>);
 
 #[derive(Debug)]
-pub(super) struct Marker {
+pub(super) struct MarkWriter {
     path: PathBuf,
     file: Option<Box<dyn DiskFile>>,
     count: u64,
-    newest: Option<Mark>,
+    newest: Option<PurgeMark>,
     is_closed: bool,
 }
 
 impl MarkFile {
     /// Opens the file if it exists, and reads the newest mark in it, which is durable on return.
-    pub fn open(disk: &Arc<dyn Disk>, dir: &Path) -> Result<(MarkFile, Option<Mark>), LogError> {
+    pub fn open(disk: &Arc<dyn Disk>, dir: &Path) -> Result<(MarkFile, Option<PurgeMark>), LogError> {
         let path = dir.join(NAME);
-        let mut marker = Marker { path, file: None, count: 0, newest: None, is_closed: false };
+        let mut marker = MarkWriter { path, file: None, count: 0, newest: None, is_closed: false };
         let path = &marker.path;
         if disk.exists(path).map_err(LogError::io("look for the purge mark", path))? {
             let read = marker.read(disk);
@@ -69,7 +69,7 @@ impl MarkFile {
     }
 
     /// Locks the writer. Returns `None` once the log is closed.
-    pub fn marker(&self) -> Option<MutexGuard<'_, Marker>> {
+    pub fn lock(&self) -> Option<MutexGuard<'_, MarkWriter>> {
         let marker = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         (!marker.is_closed).then_some(marker)
     }
@@ -80,7 +80,7 @@ impl MarkFile {
     }
 }
 
-impl Marker {
+impl MarkWriter {
     fn read(&mut self, disk: &Arc<dyn Disk>) -> io::Result<()> {
         let file = disk.open(&self.path, OpenMode::ReadWrite)?;
         let len = file.len()?;
@@ -92,7 +92,7 @@ impl Marker {
                 marks.extend(decode(&slot));
             }
         }
-        write_again(file.as_ref(), 0..len)?;
+        redirty(file.as_ref(), 0..len)?;
         file.sync_data()?;
         self.file = Some(file);
         if let Some((count, newest)) = marks.into_iter().max() {
@@ -102,7 +102,7 @@ impl Marker {
     }
 
     /// Writes a mark, unless there is a newer one; durable on return.
-    pub fn set(&mut self, disk: &Arc<dyn Disk>, mark: Mark) -> Result<(), LogError> {
+    pub fn set(&mut self, disk: &Arc<dyn Disk>, mark: PurgeMark) -> Result<(), LogError> {
         if self.newest.is_some_and(|newest| newest.purged >= mark.purged) {
             return Ok(());
         }
@@ -112,7 +112,7 @@ impl Marker {
         Ok(())
     }
 
-    fn write(&mut self, disk: &Arc<dyn Disk>, mark: Mark) -> io::Result<()> {
+    fn write(&mut self, disk: &Arc<dyn Disk>, mark: PurgeMark) -> io::Result<()> {
         let is_new = self.count == 0;
         let file = match &self.file {
             Some(file) => file,
@@ -125,7 +125,7 @@ impl Marker {
     }
 }
 
-fn encode(count: u64, mark: Mark) -> [u8; SLOT_BYTES] {
+fn encode(count: u64, mark: PurgeMark) -> [u8; SLOT_BYTES] {
     let mut slot = [0; SLOT_BYTES];
     slot[..8].copy_from_slice(&MAGIC);
     slot[8..16].copy_from_slice(&count.to_le_bytes());
@@ -138,11 +138,11 @@ fn encode(count: u64, mark: Mark) -> [u8; SLOT_BYTES] {
 }
 
 /// The number and the mark in a slot, `None` for one that was never written or is torn.
-fn decode(slot: &[u8; SLOT_BYTES]) -> Option<(u64, Mark)> {
+fn decode(slot: &[u8; SLOT_BYTES]) -> Option<(u64, PurgeMark)> {
     let long = |at: usize| u64::from_le_bytes(slot[at..at + 8].try_into().expect("eight bytes"));
     let checksum = u32::from_le_bytes(slot[36..].try_into().expect("four bytes"));
     let whole = slot[..8] == MAGIC && checksum == crc32c::crc32c(&slot[..36]);
-    whole.then(|| (long(8), Mark { purged: (long(16), long(24)), relaxed: slot[32] & 1 == 1 }))
+    whole.then(|| (long(8), PurgeMark { purged: (long(16), long(24)), relaxed: slot[32] & 1 == 1 }))
 }
 
 #[cfg(test)]
@@ -150,12 +150,12 @@ mod tests {
     use super::*;
     use crate::disk::MemoryDisk;
 
-    fn mark_at(index: u64, term: u64) -> Mark {
-        Mark { purged: (index, term), relaxed: index.is_multiple_of(2) }
+    fn mark_at(index: u64, term: u64) -> PurgeMark {
+        PurgeMark { purged: (index, term), relaxed: index.is_multiple_of(2) }
     }
 
     #[test]
-    fn a_mark_survives_and_a_torn_one_leaves_the_one_before() {
+    fn torn_mark_falls_back_to_the_previous_one() {
         let dir = Path::new("/d");
         for seed in 0..50 {
             let memory = MemoryDisk::new();
@@ -163,21 +163,21 @@ mod tests {
             disk.create_dir_all(dir).unwrap();
             let (mark, none) = MarkFile::open(&disk, dir).unwrap();
             assert_eq!(none, None);
-            mark.marker().unwrap().set(&disk, mark_at(7, 1)).unwrap();
-            mark.marker().unwrap().set(&disk, mark_at(8, 2)).unwrap();
+            mark.lock().unwrap().set(&disk, mark_at(7, 1)).unwrap();
+            mark.lock().unwrap().set(&disk, mark_at(8, 2)).unwrap();
             memory.ignore_syncs(true);
-            mark.marker().unwrap().set(&disk, mark_at(9, 3)).unwrap();
+            mark.lock().unwrap().set(&disk, mark_at(9, 3)).unwrap();
             memory.ignore_syncs(false);
             memory.crash(seed);
             let (mark, found) = MarkFile::open(&disk, dir).unwrap();
             assert!([mark_at(8, 2), mark_at(9, 3)].map(Some).contains(&found), "{found:?}");
-            mark.marker().unwrap().set(&disk, mark_at(10, 3)).unwrap();
+            mark.lock().unwrap().set(&disk, mark_at(10, 3)).unwrap();
             assert_eq!(MarkFile::open(&disk, dir).unwrap().1, Some(mark_at(10, 3)));
         }
     }
 
     #[test]
-    fn every_flipped_bit_is_noticed() {
+    fn every_bit_flip_is_detected() {
         let slot = encode(3, mark_at(4, 5));
         assert_eq!(decode(&slot), Some((3, mark_at(4, 5))));
         for bit in 0..SLOT_BYTES * 8 {

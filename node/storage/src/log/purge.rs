@@ -8,7 +8,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use super::error::LogError;
-use super::mark::{Mark, MarkFile};
+use super::mark::{PurgeMark, MarkFile};
 use super::segment::{Segment, SegmentFile, Spare, spare_name};
 use crate::disk::Disk;
 
@@ -19,10 +19,10 @@ pub struct Purge {
     pub(super) disk: Arc<dyn Disk>,
     pub(super) dir: PathBuf,
     pub(super) file: MarkFile,
-    pub(super) mark: Mark,
+    pub(super) mark: PurgeMark,
     pub(super) segments: Vec<Segment>,
     /// The log's ticket position, if the whole log is purged.
-    pub(super) all_of: Option<u64>,
+    pub(super) emptied_at: Option<u64>,
 }
 
 /// The files of a completed purge.
@@ -30,14 +30,14 @@ pub struct Purge {
 #[must_use = "pass it to `Log::end_purge` to recycle the files"]
 pub struct Purged {
     pub(super) files: Vec<(Spare, Arc<SegmentFile>)>,
-    pub(super) all_of: Option<u64>,
+    pub(super) emptied_at: Option<u64>,
 }
 
 impl Purge {
     /// Whether the purge must run before the next append. That is the case if it empties the log,
     /// because the next record may follow a gap.
     pub fn is_urgent(&self) -> bool {
-        self.all_of.is_some()
+        self.emptied_at.is_some()
     }
 
     /// Makes the purge durable. Does nothing for a log that has been closed.
@@ -45,14 +45,14 @@ impl Purge {
     /// # Errors
     /// [`LogError::Io`].
     pub fn run(self) -> Result<Purged, LogError> {
-        let Purge { disk, dir, file, mark, segments, all_of } = self;
-        let Some(mut marker) = file.marker() else { return Ok(Purged::default()) };
+        let Purge { disk, dir, file, mark, segments, emptied_at: all_of } = self;
+        let Some(mut marker) = file.lock() else { return Ok(Purged::default()) };
         marker.set(&disk, mark)?;
         let mut files = Vec::new();
         for segment in segments {
             let measured = segment.file.file.len();
             let bytes = measured.map_err(LogError::io("measure the segment", segment.path()))?;
-            let path = dir.join(spare_name(segment.first, segment.life));
+            let path = dir.join(spare_name(segment.first, segment.sequence));
             disk.rename(segment.path(), &path)
                 .map_err(LogError::io("rename the segment", segment.path()))?;
             files.push((Spare { path, bytes }, segment.file));
@@ -61,6 +61,6 @@ impl Purge {
             // A former segment may be overwritten only after its rename is durable.
             disk.sync_dir(&dir).map_err(LogError::io("sync the directory", &dir))?;
         }
-        Ok(Purged { files, all_of })
+        Ok(Purged { files, emptied_at: all_of })
     }
 }

@@ -18,29 +18,29 @@ impl Log {
         to_exclusive: u64,
         max_bytes: usize,
     ) -> Result<Vec<Record>, LogError> {
-        let mut found = Found { records: Vec::new(), bytes_left: max_bytes as u64, full: false };
+        let mut batch = ReadBatch { records: Vec::new(), bytes_left: max_bytes as u64, full: false };
         let (Some(first), Some((last, _))) = (self.first_index(), self.last) else {
-            return Ok(found.records);
+            return Ok(batch.records);
         };
         let from = from.max(first);
         let to = to_exclusive.min(last.saturating_add(1));
         if from >= to {
-            return Ok(found.records);
+            return Ok(batch.records);
         }
         let cached = self.cache.first_index().unwrap_or(u64::MAX);
-        self.read_segments(from, to.min(cached), &mut found)?;
+        self.read_segments(from, to.min(cached), &mut batch)?;
         for record in self.cache.from(from.max(cached)).take_while(|record| record.index < to) {
-            if !found.take(record) {
+            if !batch.try_push(record) {
                 break;
             }
         }
-        Ok(found.records)
+        Ok(batch.records)
     }
 
-    fn read_segments(&self, from: u64, to: u64, found: &mut Found) -> Result<(), LogError> {
+    fn read_segments(&self, from: u64, to: u64, batch: &mut ReadBatch) -> Result<(), LogError> {
         let mut open: Option<(u64, Reader<'_>)> = None;
         let mut next = from;
-        while next < to && !found.full {
+        while next < to && !batch.full {
             let (run, end) = self.index.find(next).expect("from is at least the first index");
             let end = end.map_or(to, |end| end.min(to));
             let segment = self.segment_of(run);
@@ -53,13 +53,13 @@ impl Log {
                     &mut open.insert((run.segment, reader)).1
                 }
             };
-            next = read_run(reader, segment, next, end, found)?;
+            next = read_run(reader, segment, next, end, batch)?;
         }
         Ok(())
     }
 
     fn segment_of(&self, run: Run) -> &Segment {
-        let at = self.segments.binary_search_by_key(&run.segment, |segment| segment.life);
+        let at = self.segments.binary_search_by_key(&run.segment, |segment| segment.sequence);
         &self.segments[at.expect("a run is forgotten before its segment is removed")]
     }
 }
@@ -71,16 +71,16 @@ fn read_run(
     segment: &Segment,
     mut next: u64,
     end: u64,
-    found: &mut Found,
+    batch: &mut ReadBatch,
 ) -> Result<u64, LogError> {
-    while next < end && !found.full {
+    while next < end && !batch.full {
         let offset = reader.offset();
         let damage = |detail: &str| LogError::corrupt(segment.path(), offset, detail);
         let step = reader.next().map_err(LogError::io("read the segment", segment.path()))?;
         let body = match step {
             Step::Frame { body, .. } => body,
             Step::End => return Err(damage("the segment ends early")),
-            Step::Bad(detail) => return Err(damage(detail)),
+            Step::Invalid(detail) => return Err(damage(detail)),
         };
         let (head, payload) = record::decode(body).map_err(damage)?;
         if head.kind.entry().is_none() || head.index < next {
@@ -88,7 +88,7 @@ fn read_run(
         }
         match head.record(payload) {
             Some(record) if record.index == next => {
-                found.take(&record);
+                batch.try_push(&record);
                 next += 1;
             }
             _ => return Err(damage("another record was expected")),
@@ -98,15 +98,15 @@ fn read_run(
 }
 
 /// The records collected by a read, and its remaining byte budget.
-struct Found {
+struct ReadBatch {
     records: Vec<Record>,
     bytes_left: u64,
     full: bool,
 }
 
-impl Found {
+impl ReadBatch {
     /// Adds the record if it fits, and returns whether it did.
-    fn take(&mut self, record: &Record) -> bool {
+    fn try_push(&mut self, record: &Record) -> bool {
         let bytes = record.disk_bytes();
         self.full |= bytes > self.bytes_left && !self.records.is_empty();
         if !self.full {

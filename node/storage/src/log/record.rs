@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use crate::frame::{self, Place};
+use crate::frame::{self, FramePosition};
 
 /// Bytes of a record's body before its payload.
 pub(super) const BODY_BYTES: usize = 41;
@@ -134,13 +134,13 @@ pub(super) fn encode(
     buffer: &mut Vec<u8>,
     head: &Head,
     payload: &[u8],
-    place: Place,
+    position: FramePosition,
     unsynced: u64,
 ) {
     let start = buffer.len();
     buffer.extend_from_slice(&encode_head(head, payload.len(), unsynced));
     buffer.extend_from_slice(payload);
-    frame::finish(buffer, start, place);
+    frame::finish(buffer, start, position);
 }
 
 /// Encodes the part of a frame before the payload, without the checksum.
@@ -219,8 +219,8 @@ mod tests {
     fn encode_all(records: &[Record], file: u64) -> Vec<u8> {
         let mut bytes = Vec::new();
         for record in records {
-            let place = Place { file, offset: bytes.len() as u64 };
-            encode(&mut bytes, &Head::of(record), &record.payload, place, 6);
+            let position = FramePosition { file, offset: bytes.len() as u64 };
+            encode(&mut bytes, &Head::of(record), &record.payload, position, 6);
         }
         bytes
     }
@@ -241,14 +241,14 @@ mod tests {
                     records.push(head.record(payload).unwrap());
                 }
                 Step::End => return (records, false),
-                Step::Bad(_) => return (records, true),
+                Step::Invalid(_) => return (records, true),
             }
         }
     }
 
     proptest! {
         #[test]
-        fn records_survive_their_bytes(records in records(), file in any::<u64>()) {
+        fn records_round_trip(records in records(), file in any::<u64>()) {
             let bytes = encode_all(&records, file);
             let disk_bytes: u64 = records.iter().map(Record::disk_bytes).sum();
             prop_assert_eq!(disk_bytes, bytes.len() as u64);
@@ -256,7 +256,7 @@ mod tests {
         }
 
         #[test]
-        fn a_changed_bit_or_a_missing_end_is_noticed_where_it_is(
+        fn corruption_or_truncation_is_detected_at_its_record(
             records in records(),
             at in any::<prop::sample::Index>(),
             bit in 0..8u32,
@@ -278,7 +278,7 @@ mod tests {
         }
 
         #[test]
-        fn a_record_is_valid_in_its_own_place_only(records in records(), shift in 1..9usize) {
+        fn record_is_valid_only_at_its_own_position(records in records(), shift in 1..9usize) {
             prop_assume!(!records.is_empty());
             let bytes = encode_all(&records, 3);
             prop_assert_eq!(decode_all(&bytes, 4), (vec![], true));
@@ -292,7 +292,7 @@ mod tests {
     }
 
     #[test]
-    fn the_format_does_not_change_by_accident() {
+    fn encoding_matches_golden_bytes() {
         let record = Record {
             index: 2,
             term: 1,

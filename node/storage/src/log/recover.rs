@@ -23,18 +23,18 @@ use super::index::{Index, Run};
 use super::mark::{self, MarkFile};
 use super::record::{self, Head, Kind};
 use super::segment::{HEADER_BYTES, Header, Name, OTHER_VERSION, Segment, parse_name};
-use crate::disk::{Disk, OpenMode, parent, write_again};
+use crate::disk::{Disk, OpenMode, parent, redirty};
 use crate::frame::{self, Reader, Step};
 
 /// The state of a log after recovery.
 #[derive(Debug)]
-pub(super) struct Found {
+pub(super) struct RecoveredLog {
     pub segments: Vec<Segment>,
     pub index: Index,
     pub last: Option<(u64, u64)>,
     pub purged: Option<(u64, u64)>,
     pub mark: MarkFile,
-    pub life_next: u64,
+    pub next_sequence: u64,
     /// Whether the log contains a truncation that may not be durable.
     pub truncated: bool,
     /// The newest segment ended with bytes that were not a complete record.
@@ -43,7 +43,7 @@ pub(super) struct Found {
     synced: u64,
     /// The index that the next record must have. `None` before the first record, whose predecessors
     /// may be purged.
-    follows: Option<u64>,
+    next_index: Option<u64>,
 }
 
 /// The files in the directory of a log.
@@ -52,13 +52,13 @@ pub(super) struct Files {
     /// First index and sequence number of each segment, in log order.
     pub segments: Vec<(u64, u64)>,
     /// Names of the spare files.
-    pub others: Vec<String>,
-    life_max: u64,
+    pub spares: Vec<String>,
+    max_sequence: u64,
 }
 
-pub(super) fn recover(disk: &Arc<dyn Disk>, dir: &Path) -> Result<Found, LogError> {
+pub(super) fn recover(disk: &Arc<dyn Disk>, dir: &Path) -> Result<RecoveredLog, LogError> {
     disk.create_dir_all(dir).map_err(LogError::io("create the directory", dir))?;
-    let files = survey(disk, dir)?;
+    let files = list_files(disk, dir)?;
     let (mark_file, mark) = MarkFile::open(disk, dir)?;
     let purged = mark.map(|mark| mark.purged);
     let mut segments = files.open(disk, dir)?;
@@ -68,44 +68,44 @@ pub(super) fn recover(disk: &Arc<dyn Disk>, dir: &Path) -> Result<Found, LogErro
     let leftovers = unchained(&headers);
     headers.drain(..leftovers);
     removable.extend(segments.drain(..leftovers));
-    let life_next = files.life_max + 1;
-    let mut found = Found::new(mark_file, purged, life_next);
-    found.replay(segments, &headers)?;
-    found.finish();
-    check_start(&found, headers.first(), leftovers > 0)?;
-    drop_empty_newest(&mut found)?;
-    if purged.is_some() && found.last == purged {
-        removable.append(&mut found.segments);
+    let next_sequence = files.max_sequence + 1;
+    let mut log = RecoveredLog::new(mark_file, purged, next_sequence);
+    log.replay(segments, &headers)?;
+    log.finish();
+    check_start(&log, headers.first(), leftovers > 0)?;
+    drop_empty_newest(&mut log)?;
+    if purged.is_some() && log.last == purged {
+        removable.append(&mut log.segments);
     }
-    remove_rest(disk, dir, &removable, &files.others)?;
-    if let Some(newest) = found.segments.last().filter(|newest| !newest.relaxed) {
-        let unsure = found.synced.min(newest.len)..newest.len;
-        write_again(newest.file.file.as_ref(), unsure)
+    remove_rest(disk, dir, &removable, &files.spares)?;
+    if let Some(newest) = log.segments.last().filter(|newest| !newest.relaxed) {
+        let maybe_unsynced = log.synced.min(newest.len)..newest.len;
+        redirty(newest.file.file.as_ref(), maybe_unsynced)
             .and_then(|()| newest.file.sync())
             .map_err(LogError::io("sync the segment", newest.path()))?;
     }
     disk.sync_dir(dir).map_err(LogError::io("sync the directory", dir))?;
-    Ok(found)
+    Ok(log)
 }
 
 /// Lists the directory. Fails if it contains a file that does not belong to a log.
-pub(super) fn survey(disk: &Arc<dyn Disk>, dir: &Path) -> Result<Files, LogError> {
+pub(super) fn list_files(disk: &Arc<dyn Disk>, dir: &Path) -> Result<Files, LogError> {
     let mut files = Files::default();
     for name in disk.list(dir).map_err(LogError::io("list the directory", dir))? {
-        let life = match parse_name(&name) {
-            Some(Name::Segment { first, life }) => {
+        let sequence = match parse_name(&name) {
+            Some(Name::Segment { first, sequence: life }) => {
                 files.segments.push((first, life));
                 life
             }
-            Some(Name::Spare { life }) => {
-                files.others.push(name);
+            Some(Name::Spare { sequence: life }) => {
+                files.spares.push(name);
                 life
             }
             Some(Name::Old) => return Err(LogError::segment(&dir.join(name), OTHER_VERSION)),
             None if name == mark::NAME => continue,
             None => return Err(LogError::Foreign { path: dir.join(name) }),
         };
-        files.life_max = files.life_max.max(life);
+        files.max_sequence = files.max_sequence.max(sequence);
     }
     files.segments.sort_unstable();
     Ok(files)
@@ -144,13 +144,13 @@ fn remove_rest(
     disk: &Arc<dyn Disk>,
     dir: &Path,
     segments: &[Segment],
-    others: &[String],
+    spares: &[String],
 ) -> Result<(), LogError> {
     for segment in segments {
         tracing::info!(segment = %segment.path().display(), "removing a purged segment");
         segment.remove()?;
     }
-    for name in others {
+    for name in spares {
         let path = dir.join(name);
         disk.remove_file(&path).map_err(LogError::io("remove the spare segment", &path))?;
     }
@@ -176,10 +176,10 @@ fn read_headers(segments: &mut Vec<Segment>, relaxed: bool) -> Result<Vec<Header
     }
     let Some((at, detail)) = bad else { return Ok(headers) };
     let segment = &segments[at];
-    let unborn = at + 1 == segments.len() && !vouched_for(segment, 0, segment.first)?;
+    let is_incomplete = at + 1 == segments.len() && !is_proven_synced(segment, 0, segment.first)?;
     let relaxed =
         (at > 0 || relaxed) && headers[at.saturating_sub(1)..].iter().all(|header| header.relaxed);
-    if !unborn && !relaxed {
+    if !is_incomplete && !relaxed {
         return Err(LogError::segment(segment.path(), detail));
     }
     tracing::warn!(segment = %segment.path().display(), "removing a segment that was being created");
@@ -190,25 +190,25 @@ fn read_headers(segments: &mut Vec<Segment>, relaxed: bool) -> Result<Vec<Header
 
 /// Counts the oldest segments that the header chain does not reach from the newest.
 fn unchained(headers: &[Header]) -> usize {
-    let linked = |pair: &[Header]| pair[1].previous.is_some_and(|it| it.0 == pair[0].life);
+    let linked = |pair: &[Header]| pair[1].previous.is_some_and(|it| it.0 == pair[0].sequence);
     headers.windows(2).rposition(|pair| !linked(pair)).map_or(0, |at| at + 1)
 }
 
-impl Found {
-    fn new(mark: MarkFile, purged: Option<(u64, u64)>, life_next: u64) -> Found {
+impl RecoveredLog {
+    fn new(mark: MarkFile, purged: Option<(u64, u64)>, next_sequence: u64) -> RecoveredLog {
         let (segments, index) = (Vec::new(), Index::default());
         let (last, truncated, synced, follows) = (None, false, 0, None);
-        Found {
+        RecoveredLog {
             segments,
             index,
             last,
             purged,
             mark,
-            life_next,
+            next_sequence,
             truncated,
             was_torn: false,
             synced,
-            follows,
+            next_index: follows,
         }
     }
 
@@ -219,7 +219,7 @@ impl Found {
             segment.base = self.segments.last().map_or(0, Segment::end);
             let next = headers.get(at + 1).and_then(|header| header.previous);
             let expected = Expected {
-                noted: next.map(|(_, len)| len),
+                recorded_len: next.map(|(_, len)| len),
                 relaxed: headers[at..].iter().all(|header| header.relaxed),
                 recycled: header.recycled,
             };
@@ -241,10 +241,10 @@ impl Found {
         segment: &mut Segment,
         expected: Expected,
     ) -> Result<bool, LogError> {
-        let noted = expected.noted;
+        let recorded_len = expected.recorded_len;
         let file = segment.file.clone();
         let mut reader =
-            Reader::new(file.file.as_ref(), segment.life, HEADER_BYTES as u64, segment.len);
+            Reader::new(file.file.as_ref(), segment.sequence, HEADER_BYTES as u64, segment.len);
         let mut truncated = false;
         self.synced = 0;
         let damage = loop {
@@ -255,19 +255,19 @@ impl Found {
                     self.apply(&head, segment, offset).map_err(damage)?;
                     self.synced = record::synced_before(body, offset);
                     truncated |=
-                        head.kind == Kind::Truncate && noted.is_some_and(|len| len <= offset);
+                        head.kind == Kind::Truncate && recorded_len.is_some_and(|len| len <= offset);
                 }
                 Step::End => break None,
-                Step::Bad(detail) => break Some(detail),
+                Step::Invalid(detail) => break Some(detail),
             }
         };
         let reached = reader.offset();
-        let whole = if truncated { None } else { noted };
+        let whole = if truncated { None } else { recorded_len };
         let lost = whole.is_some_and(|len| reached < len);
         let next_index = self.last.map_or(0, |(last, _)| last + 1);
         let is_damaged = match damage {
             _ if lost && !expected.relaxed => true,
-            Some(_) if lost || whole.is_none() => vouched_for(segment, reached, next_index)?,
+            Some(_) if lost || whole.is_none() => is_proven_synced(segment, reached, next_index)?,
             _ => false,
         };
         if is_damaged {
@@ -276,7 +276,7 @@ impl Found {
         }
         let (len, recycled) =
             if lost { (reached, false) } else { (whole.unwrap_or(reached), expected.recycled) };
-        self.was_torn = damage.is_some() && noted.is_none();
+        self.was_torn = damage.is_some() && recorded_len.is_none();
         cut(segment, len, recycled)?;
         Ok(truncated || lost)
     }
@@ -286,7 +286,7 @@ impl Found {
 #[derive(Clone, Copy, Debug)]
 struct Expected {
     /// Its length according to its successor, if it has one.
-    noted: Option<u64>,
+    recorded_len: Option<u64>,
     /// It and all later segments are relaxed.
     relaxed: bool,
     /// The file is recycled, so stale bytes may follow its records.
@@ -294,12 +294,12 @@ struct Expected {
 }
 
 fn cut(segment: &mut Segment, len: u64, recycled: bool) -> Result<(), LogError> {
-    let surplus = segment.len - len;
-    if surplus == 0 {
+    let excess = segment.len - len;
+    if excess == 0 {
         return Ok(());
     }
     if !recycled {
-        tracing::warn!(segment = %segment.path().display(), offset = len, bytes = surplus, "cutting the torn end");
+        tracing::warn!(segment = %segment.path().display(), offset = len, bytes = excess, "cutting the torn end");
     }
     segment.cut(len)?;
     segment.file.sync().map_err(LogError::io("sync the segment", segment.path()))
@@ -307,38 +307,38 @@ fn cut(segment: &mut Segment, len: u64, recycled: bool) -> Result<(), LogError> 
 
 /// Whether a valid record after offset `bad` proves that this offset had been synced. If so,
 /// invalid bytes there are corruption rather than a torn write.
-pub(super) fn vouched_for(segment: &Segment, bad: u64, next_index: u64) -> Result<bool, LogError> {
+pub(super) fn is_proven_synced(segment: &Segment, bad: u64, next_index: u64) -> Result<bool, LogError> {
     let index_max = next_index.max(segment.first).saturating_add(segment.len);
     let plausible = |offset: u64, body: &[u8]| {
         record::synced_before(body, offset) > bad
             && record::decode(body).is_ok_and(|(head, _)| head.index <= index_max)
     };
     let file = segment.file.file.as_ref();
-    frame::any_valid(file, segment.life, bad.min(segment.len), segment.len, plausible)
+    frame::any_valid(file, segment.sequence, bad.min(segment.len), segment.len, plausible)
         .map_err(LogError::io("read the segment", segment.path()))
 }
 
 /// Removes an empty newest segment whose name does not match the next index, which happens when the
 /// records before it were lost. It would receive the next record and break the order of names.
-fn drop_empty_newest(found: &mut Found) -> Result<(), LogError> {
-    let next_index = found.last.map_or(0, |(last, _)| last + 1);
+fn drop_empty_newest(log: &mut RecoveredLog) -> Result<(), LogError> {
+    let next_index = log.last.map_or(0, |(last, _)| last + 1);
     let misplaced =
         |newest: &Segment| newest.len == HEADER_BYTES as u64 && newest.first != next_index;
-    match found.segments.last() {
+    match log.segments.last() {
         Some(newest) if misplaced(newest) => {
-            let keep = found.segments.len() - 1;
-            remove_newest(&mut found.segments, keep)
+            let keep = log.segments.len() - 1;
+            remove_newest(&mut log.segments, keep)
         }
         _ => Ok(()),
     }
 }
 
 /// The oldest segment must be the first ever, or follow what was purged.
-fn check_start(found: &Found, header: Option<&Header>, leftovers: bool) -> Result<(), LogError> {
-    let (Some(header), Some(oldest)) = (header, found.segments.first()) else { return Ok(()) };
+fn check_start(log: &RecoveredLog, header: Option<&Header>, leftovers: bool) -> Result<(), LogError> {
+    let (Some(header), Some(oldest)) = (header, log.segments.first()) else { return Ok(()) };
     let first_ever = header.previous.is_none() && !leftovers;
-    let whole = match found.purged {
-        Some((purged, _)) => found.index.first_index().is_none_or(|first| first <= purged + 1),
+    let whole = match log.purged {
+        Some((purged, _)) => log.index.first_index().is_none_or(|first| first <= purged + 1),
         None => first_ever,
     };
     if whole {
@@ -347,7 +347,7 @@ fn check_start(found: &Found, header: Option<&Header>, leftovers: bool) -> Resul
     Err(LogError::segment(oldest.path(), "the segment before it is missing"))
 }
 
-impl Found {
+impl RecoveredLog {
     fn apply(&mut self, head: &Head, segment: &Segment, offset: u64) -> Result<(), &'static str> {
         if head.kind == Kind::Truncate {
             self.truncated |= segment.relaxed;
@@ -355,23 +355,23 @@ impl Found {
             return Ok(());
         }
         let Head { index, term, .. } = *head;
-        if self.follows.is_some_and(|next| index != next) {
+        if self.next_index.is_some_and(|next| index != next) {
             return Err("its index does not follow");
         }
-        self.follows = Some(index + 1);
+        self.next_index = Some(index + 1);
         let position = segment.base + offset;
-        self.index.note(Run { index, term, segment: segment.life, offset, position });
+        self.index.push(Run { index, term, segment: segment.sequence, offset, position });
         self.last = Some((index, term));
         Ok(())
     }
 
-    fn truncate(&mut self, void: u64) {
-        let kept = void.checked_sub(1).filter(|kept| self.index.first_index() <= Some(*kept));
+    fn truncate(&mut self, first_removed: u64) {
+        let kept = first_removed.checked_sub(1).filter(|kept| self.index.first_index() <= Some(*kept));
         let term = kept.and_then(|kept| self.index.find(kept)).map(|(run, _)| run.term);
-        let purged = self.purged.filter(|(purged, _)| *purged < void);
+        let purged = self.purged.filter(|(purged, _)| *purged < first_removed);
         self.last = kept.zip(term).or(purged);
-        self.follows = self.last.map(|(last, _)| last + 1);
-        self.index.truncate(void);
+        self.next_index = self.last.map(|(last, _)| last + 1);
+        self.index.truncate(first_removed);
     }
 
     /// Applies the purge mark to what was replayed.

@@ -32,16 +32,16 @@ pub(crate) struct SegmentFile {
     pub path: PathBuf,
     pub file: Box<dyn DiskFile>,
     /// Whether the directory entry is durable.
-    named: AtomicBool,
+    is_name_durable: AtomicBool,
 }
 
 impl SegmentFile {
     /// Makes everything written so far durable, and the file's name.
     pub fn sync(&self) -> io::Result<()> {
         self.file.sync_data()?;
-        if !self.named.load(Ordering::Acquire) {
+        if !self.is_name_durable.load(Ordering::Acquire) {
             self.disk.sync_dir(parent(&self.path))?;
-            self.named.store(true, Ordering::Release);
+            self.is_name_durable.store(true, Ordering::Release);
         }
         Ok(())
     }
@@ -60,7 +60,7 @@ pub(super) struct Segment {
     /// The index that the segment was created for.
     pub first: u64,
     /// Unique among all files of the log. A recycled file gets a new one.
-    pub life: u64,
+    pub sequence: u64,
     /// Whether the segment is not synced before the next one is started.
     pub relaxed: bool,
     /// Its valid length, where the next record goes.
@@ -88,7 +88,7 @@ impl Segment {
         base: u64,
         spare: Option<&Spare>,
     ) -> Result<Segment, LogError> {
-        let Header { first, life, relaxed, .. } = header;
+        let Header { first, sequence: life, relaxed, .. } = header;
         let path = dir.join(name(first, life));
         let mode = match spare {
             Some(spare) => {
@@ -101,22 +101,22 @@ impl Segment {
         let file = disk.open(&path, mode).map_err(LogError::io("create the segment", &path))?;
         file.write_all_at(&header.encode(), 0)
             .map_err(LogError::io("write the header of the segment", &path))?;
-        let file = SegmentFile { disk: disk.clone(), path, file, named: AtomicBool::new(false) };
-        Ok(Segment { first, life, relaxed, len: HEADER_BYTES as u64, base, file: Arc::new(file) })
+        let file = SegmentFile { disk: disk.clone(), path, file, is_name_durable: AtomicBool::new(false) };
+        Ok(Segment { first, sequence: life, relaxed, len: HEADER_BYTES as u64, base, file: Arc::new(file) })
     }
 
     /// Opens an existing file without reading its header.
     pub fn open(
         disk: &Arc<dyn Disk>,
         dir: &Path,
-        (first, life): (u64, u64),
+        (first, sequence): (u64, u64),
         mode: OpenMode,
     ) -> Result<Segment, LogError> {
-        let path = dir.join(name(first, life));
+        let path = dir.join(name(first, sequence));
         let file = disk.open(&path, mode).map_err(LogError::io("open the segment", &path))?;
         let len = file.len().map_err(LogError::io("measure the segment", &path))?;
-        let file = SegmentFile { disk: disk.clone(), path, file, named: AtomicBool::new(false) };
-        Ok(Segment { first, life, relaxed: false, len, base: 0, file: Arc::new(file) })
+        let file = SegmentFile { disk: disk.clone(), path, file, is_name_durable: AtomicBool::new(false) };
+        Ok(Segment { first, sequence, relaxed: false, len, base: 0, file: Arc::new(file) })
     }
 
     /// Reads and validates the header. The inner error describes the defect.
@@ -131,7 +131,7 @@ impl Segment {
             .map_err(LogError::io("read the header of the segment", self.path()))?;
         let header = Header::decode(&bytes);
         Ok(header.and_then(|header| {
-            let same = (header.first, header.life) == (self.first, self.life);
+            let same = (header.first, header.sequence) == (self.first, self.sequence);
             if same { Ok(header) } else { Err("its header is of another segment") }
         }))
     }
@@ -159,7 +159,7 @@ impl Segment {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Header {
     pub first: u64,
-    pub life: u64,
+    pub sequence: u64,
     /// Sequence number and final length of the previous segment. The number is 0, which no segment
     /// has, if all earlier segments were purged.
     pub previous: Option<(u64, u64)>,
@@ -171,14 +171,14 @@ pub(super) struct Header {
 
 impl Header {
     pub fn encode(self) -> [u8; HEADER_BYTES] {
-        let (previous_life, previous_len) = self.previous.unwrap_or((NO_PREVIOUS, 0));
+        let (previous_sequence, previous_len) = self.previous.unwrap_or((NO_PREVIOUS, 0));
         let flags = RELAXED * u32::from(self.relaxed) + RECYCLED * u32::from(self.recycled);
         let mut bytes = [0; HEADER_BYTES];
         bytes[..8].copy_from_slice(&MAGIC);
         bytes[8..12].copy_from_slice(&VERSION.to_le_bytes());
         bytes[12..20].copy_from_slice(&self.first.to_le_bytes());
-        bytes[20..28].copy_from_slice(&self.life.to_le_bytes());
-        bytes[28..36].copy_from_slice(&previous_life.to_le_bytes());
+        bytes[20..28].copy_from_slice(&self.sequence.to_le_bytes());
+        bytes[28..36].copy_from_slice(&previous_sequence.to_le_bytes());
         bytes[36..44].copy_from_slice(&previous_len.to_le_bytes());
         bytes[44..48].copy_from_slice(&flags.to_le_bytes());
         let checksum = crc32c::crc32c(&bytes[..48]);
@@ -200,18 +200,18 @@ impl Header {
         }
         let previous = (long(28) != NO_PREVIOUS).then(|| (long(28), long(36)));
         let (relaxed, recycled) = (word(44) & RELAXED != 0, word(44) & RECYCLED != 0);
-        Ok(Header { first: long(12), life: long(20), previous, relaxed, recycled })
+        Ok(Header { first: long(12), sequence: long(20), previous, relaxed, recycled })
     }
 }
 
 /// The name of a segment: padded, so that names sort.
-pub(super) fn name(first: u64, life: u64) -> String {
-    format!("{first:020}-{life:010}.aof")
+pub(super) fn name(first: u64, sequence: u64) -> String {
+    format!("{first:020}-{sequence:010}.aof")
 }
 
 /// The name of the same file while it is spare.
-pub(super) fn spare_name(first: u64, life: u64) -> String {
-    format!("{first:020}-{life:010}.spare")
+pub(super) fn spare_name(first: u64, sequence: u64) -> String {
+    format!("{first:020}-{sequence:010}.spare")
 }
 
 /// A parsed file name in a log directory.
@@ -219,10 +219,10 @@ pub(super) fn spare_name(first: u64, life: u64) -> String {
 pub(super) enum Name {
     Segment {
         first: u64,
-        life: u64,
+        sequence: u64,
     },
     Spare {
-        life: u64,
+        sequence: u64,
     },
     /// A segment name of format 1, without a sequence number.
     Old,
@@ -234,12 +234,12 @@ pub(super) fn parse_name(file_name: &str) -> Option<Name> {
     if extension == "aof" && stem.len() == 20 && stem.bytes().all(|it| it.is_ascii_digit()) {
         return Some(Name::Old);
     }
-    let (first, life) = stem.split_once('-')?;
-    let (first, life) = (first.parse().ok()?, life.parse().ok()?);
-    if name(first, life) == file_name {
-        return Some(Name::Segment { first, life });
+    let (first, sequence) = stem.split_once('-')?;
+    let (first, sequence) = (first.parse().ok()?, sequence.parse().ok()?);
+    if name(first, sequence) == file_name {
+        return Some(Name::Segment { first, sequence });
     }
-    (spare_name(first, life) == file_name).then_some(Name::Spare { life })
+    (spare_name(first, sequence) == file_name).then_some(Name::Spare { sequence })
 }
 
 #[cfg(test)]
@@ -248,9 +248,9 @@ mod tests {
 
     #[test]
     fn names_sort_like_their_indexes_and_parse_back() {
-        for (first, life) in [(0, 1), (u64::MAX, 2), (7, u64::MAX)] {
-            assert_eq!(parse_name(&name(first, life)), Some(Name::Segment { first, life }));
-            assert_eq!(parse_name(&spare_name(first, life)), Some(Name::Spare { life }));
+        for (first, sequence) in [(0, 1), (u64::MAX, 2), (7, u64::MAX)] {
+            assert_eq!(parse_name(&name(first, sequence)), Some(Name::Segment { first, sequence }));
+            assert_eq!(parse_name(&spare_name(first, sequence)), Some(Name::Spare { sequence }));
         }
         assert!(name(9, 2) < name(10, 1) && name(99, 1) < name(u64::MAX, 1));
         assert!(name(9, 9) < name(9, 10));
@@ -265,10 +265,10 @@ mod tests {
     }
 
     #[test]
-    fn headers_survive_and_every_flipped_bit_is_noticed() {
+    fn headers_round_trip_and_detect_bit_flips() {
         for previous in [None, Some((0, 0)), Some((7, u64::MAX))] {
             for (relaxed, recycled) in [(false, false), (false, true), (true, false)] {
-                let header = Header { first: 12, life: 3, previous, relaxed, recycled };
+                let header = Header { first: 12, sequence: 3, previous, relaxed, recycled };
                 let bytes = header.encode();
                 assert_eq!(Header::decode(&bytes), Ok(header));
                 for bit in 0..HEADER_BYTES * 8 {

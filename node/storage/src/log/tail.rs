@@ -9,7 +9,7 @@ use super::archive;
 use super::error::LogError;
 use super::mark;
 use super::record::{self, Kind, Record};
-use super::recover::vouched_for;
+use super::recover::is_proven_synced;
 use super::segment::{HEADER_BYTES, Header, Name, OTHER_VERSION, Segment, parse_name};
 use crate::disk::{Disk, OpenMode};
 use crate::frame::{Reader, Step};
@@ -33,7 +33,7 @@ pub struct LogTail {
     /// Segments that end before this index need not be read.
     from: u64,
     /// Sequence number of the last segment read, and the offset of its next record.
-    at: Option<(u64, u64)>,
+    cursor: Option<(u64, u64)>,
 }
 
 impl LogTail {
@@ -44,7 +44,7 @@ impl LogTail {
 
     /// Starts at the segment that holds index `from`.
     pub fn starting_at(disk: Arc<dyn Disk>, dir: &Path, from: u64) -> LogTail {
-        LogTail { disk, dir: dir.to_owned(), from, at: None }
+        LogTail { disk, dir: dir.to_owned(), from, cursor: None }
     }
 
     /// Visits all items added since the previous call. Segments that were purged in the meantime
@@ -81,16 +81,16 @@ impl LogTail {
                 Err(_) if next.is_none() => break,
                 Err(detail) => return Err(LogError::segment(segment.path(), detail)),
             };
-            let begin = match self.at {
-                Some((life, offset)) if life == segment.life => offset,
+            let begin = match self.cursor {
+                Some((sequence, offset)) if sequence == segment.sequence => offset,
                 _ => HEADER_BYTES as u64,
             };
             let (end, reason) = read_segment(&segment, begin, &mut visit)?;
-            self.at = Some((segment.life, end));
+            self.cursor = Some((segment.sequence, end));
             let detail = match reason {
-                Reason::Enough => return Ok(()),
-                Reason::Over => "it is cut short",
-                Reason::Bad(detail) => detail,
+                StopReason::Visitor => return Ok(()),
+                StopReason::EndOfFile => "it is cut short",
+                StopReason::Invalid(detail) => detail,
             };
             if !header.relaxed && !may_end(&segment, end, next.and_then(Result::ok))? {
                 return Err(LogError::corrupt(segment.path(), end, detail));
@@ -106,17 +106,17 @@ impl LogTail {
             self.disk.list(&self.dir).map_err(LogError::io("list the directory", &self.dir))?
         {
             match parse_name(&name) {
-                Some(Name::Segment { first, life }) => names.push((first, life)),
+                Some(Name::Segment { first, sequence: life }) => names.push((first, life)),
                 Some(Name::Spare { .. }) => {}
                 Some(Name::Old) => {
                     return Err(LogError::segment(&self.dir.join(name), OTHER_VERSION));
                 }
-                None if name == mark::NAME || archive::is_beside(&name) => {}
+                None if name == mark::NAME || archive::is_auxiliary_file(&name) => {}
                 None => return Err(LogError::Foreign { path: self.dir.join(name) }),
             }
         }
         names.sort_unstable();
-        let begun = self.at.and_then(|(at, _)| names.iter().position(|(_, life)| *life == at));
+        let begun = self.cursor.and_then(|(at, _)| names.iter().position(|(_, sequence)| *sequence == at));
         let before = names.partition_point(|(first, _)| *first <= self.from).saturating_sub(1);
         names.drain(..begun.unwrap_or(before));
         Ok(names)
@@ -133,12 +133,12 @@ fn open(disk: &Arc<dyn Disk>, dir: &Path, name: (u64, u64)) -> Result<Option<Seg
 }
 
 /// Why reading a segment stopped.
-enum Reason {
+enum StopReason {
     /// The visitor returned false.
-    Enough,
-    Over,
+    Visitor,
+    EndOfFile,
     /// The next bytes are not a valid record.
-    Bad(&'static str),
+    Invalid(&'static str),
 }
 
 /// Visits records from offset `begin`. Returns the offset at which it stopped, and why.
@@ -146,9 +146,9 @@ fn read_segment(
     segment: &Segment,
     begin: u64,
     visit: &mut impl FnMut(LogItem) -> bool,
-) -> Result<(u64, Reason), LogError> {
+) -> Result<(u64, StopReason), LogError> {
     let end = segment.len.max(begin);
-    let mut reader = Reader::new(&*segment.file.file, segment.life, begin, end);
+    let mut reader = Reader::new(&*segment.file.file, segment.sequence, begin, end);
     loop {
         let item = match reader.next().map_err(LogError::io("read the segment", segment.path()))? {
             Step::Frame { offset, body } => match record::decode(body) {
@@ -158,13 +158,13 @@ fn read_segment(
                 Ok((head, payload)) => {
                     LogItem::Record(head.record(payload).expect("every record but a truncation is an entry"))
                 }
-                Err(detail) => return Ok((offset, Reason::Bad(detail))),
+                Err(detail) => return Ok((offset, StopReason::Invalid(detail))),
             },
-            Step::End => return Ok((end, Reason::Over)),
-            Step::Bad(detail) => return Ok((reader.offset(), Reason::Bad(detail))),
+            Step::End => return Ok((end, StopReason::EndOfFile)),
+            Step::Invalid(detail) => return Ok((reader.offset(), StopReason::Invalid(detail))),
         };
         if !visit(item) {
-            return Ok((reader.offset(), Reason::Enough));
+            return Ok((reader.offset(), StopReason::Visitor));
         }
     }
 }
@@ -173,8 +173,8 @@ fn read_segment(
 /// the newest segment, where no later record proves that more had been synced.
 fn may_end(segment: &Segment, end: u64, next: Option<Header>) -> Result<bool, LogError> {
     match next.map(|next| next.previous) {
-        Some(Some((life, len))) if life == segment.life => Ok(end >= len),
+        Some(Some((sequence, len))) if sequence == segment.sequence => Ok(end >= len),
         Some(_) => Ok(true),
-        None => Ok(!vouched_for(segment, end, u64::MAX)?),
+        None => Ok(!is_proven_synced(segment, end, u64::MAX)?),
     }
 }

@@ -25,8 +25,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use self::compact::Compactor;
 use super::{Meta, MetaError, MetaPairs};
-use crate::disk::{Disk, DiskFile, OpenMode, parent, replace_file, write_again};
-use crate::frame::{self, Place, Reader, Step};
+use crate::disk::{Disk, DiskFile, OpenMode, parent, replace_file, redirty};
+use crate::frame::{self, FramePosition, Reader, Step};
 
 const MAGIC: [u8; 12] = *b"QUORMET\n\x01\0\0\0";
 const FILE_NUMBER: u64 = 0;
@@ -121,7 +121,7 @@ impl DiskMeta {
         let mut frame = Vec::new();
         encode(&mut frame, op, key, value, state.len);
         let written = state.file.write_all_at(&frame, state.len);
-        self.inner.noting_failure(&mut state, "append to the file", written)?;
+        self.inner.record_failure(&mut state, "append to the file", written)?;
         state.len += frame.len() as u64;
         state.changed += 1;
         state.apply(op, key, value);
@@ -163,12 +163,12 @@ impl Inner {
         drop(state);
         let synced = file.sync_data();
         let mut state = self.state();
-        self.noting_failure(&mut state, "sync the file", synced)?;
+        self.record_failure(&mut state, "sync the file", synced)?;
         state.synced = changed;
         Ok(())
     }
 
-    fn noting_failure<T>(
+    fn record_failure<T>(
         &self,
         state: &mut State,
         action: &'static str,
@@ -243,7 +243,7 @@ fn open_state(disk: &dyn Disk, path: &Path) -> io::Result<Result<State, MetaErro
     if let Err(detail) = replay(&mut state)? {
         return Ok(Err(MetaError::Corrupt { path: path.to_owned(), detail }));
     }
-    write_again(state.file.as_ref(), 0..state.len)?;
+    redirty(state.file.as_ref(), 0..state.len)?;
     state.file.sync_data()?;
     disk.sync_dir(parent(path))?;
     Ok(Ok(state))
@@ -268,7 +268,7 @@ fn replay(state: &mut State) -> io::Result<Result<(), String>> {
                 None => return Ok(Err(format!("the record at byte {offset} is invalid"))),
             },
             Step::End => break,
-            Step::Bad(detail) => {
+            Step::Invalid(detail) => {
                 let at = reader.offset();
                 let plausible = |_, body: &[u8]| decode(body).is_some();
                 let file = state.file.as_ref();
@@ -307,7 +307,7 @@ fn encode(buffer: &mut Vec<u8>, op: u8, key: &[u8], value: &[u8], offset: u64) {
     buffer.extend_from_slice(&(key.len() as u32).to_le_bytes());
     buffer.extend_from_slice(key);
     buffer.extend_from_slice(value);
-    frame::finish(buffer, start, Place { file: FILE_NUMBER, offset });
+    frame::finish(buffer, start, FramePosition { file: FILE_NUMBER, offset });
 }
 
 fn decode(body: &[u8]) -> Option<(u8, &[u8], &[u8])> {

@@ -42,13 +42,13 @@ pub(super) fn encode_header(meta: &SnapshotMeta) -> Vec<u8> {
 /// The result of [`read_header`].
 pub(super) struct Layout {
     pub meta: SnapshotMeta,
-    pub state_at: u64,
+    pub state_offset: u64,
     /// Length of the whole file.
     pub len: u64,
 }
 
 /// Reads the header of a file. The inner error describes the defect.
-pub(super) fn look_into(file: &dyn DiskFile) -> io::Result<Result<Layout, &'static str>> {
+pub(super) fn read_header(file: &dyn DiskFile) -> io::Result<Result<Layout, &'static str>> {
     let len = file.len()?;
     let mut start = [0; START.len() + 4];
     let field_at = start.len() as u64;
@@ -70,7 +70,7 @@ pub(super) fn look_into(file: &dyn DiskFile) -> io::Result<Result<Layout, &'stat
         return Ok(Err("its format belongs to another version of this program"));
     }
     let meta = decode_meta(&field).ok_or("its header is invalid");
-    Ok(meta.map(|meta| Layout { meta, state_at: field_at + field_len as u64, len }))
+    Ok(meta.map(|meta| Layout { meta, state_offset: field_at + field_len as u64, len }))
 }
 
 /// Decodes the value of the auxiliary field, starting at the version.

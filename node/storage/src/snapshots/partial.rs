@@ -19,7 +19,7 @@ pub struct PartialSnapshot {
     received: u64,
     /// Checksum of all but the last eight bytes received, which may be the stored checksum.
     digest: Digest<'static, u64, Table<16>>,
-    last: Vec<u8>,
+    tail: Vec<u8>,
 }
 
 impl PartialSnapshot {
@@ -31,7 +31,7 @@ impl PartialSnapshot {
         let file = snapshots.disk.open(&path, OpenMode::Truncate);
         let file = file.map_err(io_error("create the file", &path))?;
         let (digest, last) = (CRC64.digest(), Vec::new());
-        Ok(PartialSnapshot { snapshots, path, file, received: 0, digest, last })
+        Ok(PartialSnapshot { snapshots, path, file, received: 0, digest, tail: last })
     }
 
     /// Bytes received so far, which is the offset of the next chunk.
@@ -51,26 +51,26 @@ impl PartialSnapshot {
         }
         // After a failed sync, the bytes written earlier cannot be trusted either.
         let written = append(&*self.file, chunk, offset).inspect_err(|_| {
-            (self.received, self.digest, self.last) = (0, CRC64.digest(), Vec::new());
+            (self.received, self.digest, self.tail) = (0, CRC64.digest(), Vec::new());
         });
         written.map_err(io_error("write the file", &self.path))?;
         self.received += chunk.len() as u64;
-        self.sum_up(chunk);
+        self.update_checksum(chunk);
         Ok(())
     }
 
-    fn sum_up(&mut self, chunk: &[u8]) {
+    fn update_checksum(&mut self, chunk: &[u8]) {
         let kept = CHECKSUM_BYTES as usize;
         let (summed, last) = chunk.split_at(chunk.len().saturating_sub(kept));
         if !summed.is_empty() {
-            self.digest.update(&self.last);
+            self.digest.update(&self.tail);
             self.digest.update(summed);
-            self.last.clear();
+            self.tail.clear();
         }
-        self.last.extend_from_slice(last);
-        let surplus = self.last.len().saturating_sub(kept);
-        self.digest.update(&self.last[..surplus]);
-        self.last.drain(..surplus);
+        self.tail.extend_from_slice(last);
+        let surplus = self.tail.len().saturating_sub(kept);
+        self.digest.update(&self.tail[..surplus]);
+        self.tail.drain(..surplus);
     }
 
     /// Verifies the file against its stored checksum and the one that the sender announced, and
@@ -80,7 +80,7 @@ impl PartialSnapshot {
     /// [`SnapshotError::Corrupt`], [`SnapshotError::Foreign`] or [`SnapshotError::Io`]. The
     /// transfer must then be restarted.
     pub fn finish(self, announced: u64) -> Result<SnapshotFile, SnapshotError> {
-        let PartialSnapshot { snapshots, path, file, digest, last, .. } = self;
+        let PartialSnapshot { snapshots, path, file, digest, tail: last, .. } = self;
         let found = <[u8; 8]>::try_from(&last[..]).map_or(0, u64::from_le_bytes);
         let detail = if digest.finalize() != found {
             "its checksum does not match"

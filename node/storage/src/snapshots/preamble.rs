@@ -29,7 +29,7 @@ impl SnapshotFile {
     /// # Errors
     /// [`SnapshotError::Io`], [`SnapshotError::Corrupt`].
     pub fn preamble(&self) -> Result<Preamble, SnapshotError> {
-        let mut input = Cursor { file: self, at: self.state_at };
+        let mut input = Cursor { file: self, at: self.state_offset };
         let (mut preamble, mut db) = (Preamble::default(), 0);
         loop {
             match input.array::<1>()?[0] {

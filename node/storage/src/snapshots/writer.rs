@@ -12,7 +12,7 @@ use crate::disk::{DiskFile, OpenMode};
 
 /// The file is synced each time it has grown by this much. A single sync at the end would stall
 /// other writers on the disk for a time proportional to the file size.
-const SYNCED_BYTES: u64 = 32 << 20;
+const SYNC_INTERVAL_BYTES: u64 = 32 << 20;
 
 /// Writes a snapshot in chunks. If it is dropped before [`SnapshotWriter::finish`], the next start
 /// removes the temporary file. After an error the file is removed immediately, because the disk may
@@ -82,7 +82,7 @@ impl SnapshotWriter {
 /// Appends to a file of `len` bytes, with a sync every [`SYNC_INTERVAL_BYTES`].
 pub(super) fn append(file: &dyn DiskFile, bytes: &[u8], len: u64) -> io::Result<()> {
     file.write_all_at(bytes, len)?;
-    let is_due = (len + bytes.len() as u64) / SYNCED_BYTES > len / SYNCED_BYTES;
+    let is_due = (len + bytes.len() as u64) / SYNC_INTERVAL_BYTES > len / SYNC_INTERVAL_BYTES;
     if is_due { file.sync_data() } else { Ok(()) }
 }
 

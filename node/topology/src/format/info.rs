@@ -10,7 +10,7 @@ use crate::topology::Shard;
 
 /// Node-local inputs to `CLUSTER INFO`.
 #[derive(Debug, Clone, Copy, Default)]
-pub struct InfoFacts<'a> {
+pub struct InfoInputs<'a> {
     /// `cluster-require-full-coverage`: one slot that is not served puts the
     /// whole cluster into state `fail`.
     pub require_full_coverage: bool,
@@ -41,9 +41,9 @@ struct Coverage {
 
 impl View<'_> {
     /// Formats the reply to `CLUSTER INFO`.
-    pub fn info(&self, facts: &InfoFacts<'_>) -> String {
+    pub fn info(&self, inputs: &InfoInputs<'_>) -> String {
         let mut text = String::new();
-        let done = self.try_info(&mut text, facts);
+        let done = self.write_info(&mut text, inputs);
         done.expect("writing to a String cannot fail");
         text
     }
@@ -54,11 +54,11 @@ impl View<'_> {
         self.coverage().is_ok(require_full_coverage)
     }
 
-    fn try_info(&self, text: &mut String, facts: &InfoFacts<'_>) -> fmt::Result {
+    fn write_info(&self, text: &mut String, inputs: &InfoInputs<'_>) -> fmt::Result {
         let coverage = self.coverage();
-        let is_ok = coverage.is_ok(facts.require_full_coverage) && !facts.is_removed;
+        let is_ok = coverage.is_ok(inputs.require_full_coverage) && !inputs.is_removed;
         let state = if is_ok { "ok" } else { "fail" };
-        let my_epoch = self.topology.home_of(self.myself).map(|home| home.config_epoch);
+        let my_epoch = self.topology.shard_of_node(self.myself).map(|home| home.config_epoch);
         write!(text, "cluster_state:{state}\r\n")?;
         let mut line = |name: &str, value: u64| write!(text, "{name}:{value}\r\n");
         line("cluster_slots_assigned", coverage.assigned.into())?;
@@ -69,9 +69,9 @@ impl View<'_> {
         line("cluster_size", self.serving_shard_count())?;
         line("cluster_current_epoch", self.topology.epoch().0)?;
         line("cluster_my_epoch", my_epoch.unwrap_or_default().0)?;
-        push_counts(text, "sent", facts.messages, |count| count.sent)?;
-        push_counts(text, "received", facts.messages, |count| count.received)?;
-        write!(text, "total_cluster_links_buffer_limit_exceeded:{}\r\n", facts.links_over_limit)
+        push_counts(text, "sent", inputs.messages, |count| count.sent)?;
+        push_counts(text, "received", inputs.messages, |count| count.received)?;
+        write!(text, "total_cluster_links_buffer_limit_exceeded:{}\r\n", inputs.links_over_limit)
     }
 
     fn coverage(&self) -> Coverage {
@@ -119,13 +119,13 @@ impl Coverage {
 
 fn push_counts(
     text: &mut String,
-    way: &str,
+    direction: &str,
     messages: &[MessageCount],
     count: impl Fn(&MessageCount) -> u64,
 ) -> fmt::Result {
     for message in messages.iter().filter(|message| count(message) != 0) {
-        write!(text, "cluster_stats_messages_{}_{way}:{}\r\n", message.kind, count(message))?;
+        write!(text, "cluster_stats_messages_{}_{direction}:{}\r\n", message.kind, count(message))?;
     }
     let total: u64 = messages.iter().map(&count).sum();
-    write!(text, "cluster_stats_messages_{way}:{total}\r\n")
+    write!(text, "cluster_stats_messages_{direction}:{total}\r\n")
 }

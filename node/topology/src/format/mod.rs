@@ -18,7 +18,7 @@ mod tests;
 
 use alloc::string::String;
 
-pub use info::{InfoFacts, MessageCount};
+pub use info::{InfoInputs, MessageCount};
 pub use links::{Direction, Link};
 pub use nodes::NotAMaster;
 pub use shards::{ShardEntry, ShardNode};
@@ -42,7 +42,7 @@ pub enum Liveness {
 
 /// The local node's view of a peer (or itself), from the cluster bus.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Health {
+pub struct PeerHealth {
     pub liveness: Liveness,
     /// Whether a bus connection exists. Ignored for the local node.
     pub is_connected: bool,
@@ -67,7 +67,7 @@ pub struct View<'a> {
     /// Whether the client uses TLS, in which case TLS ports are reported.
     pub tls: bool,
     /// Looks up the local view of each node's health.
-    pub health: &'a dyn Fn(NodeId) -> Health,
+    pub health: &'a dyn Fn(NodeId) -> PeerHealth,
 }
 
 /// A value in a map reply.
@@ -80,7 +80,7 @@ pub enum Field {
 }
 
 impl<'a> View<'a> {
-    fn health_of(&self, node: &Node) -> Health {
+    fn health_of(&self, node: &Node) -> PeerHealth {
         (self.health)(node.id)
     }
 

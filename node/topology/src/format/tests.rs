@@ -56,7 +56,7 @@ fn cluster() -> Topology {
         shards.join(",")
     );
     let plan = Plan::from_json(json.as_bytes()).expect("a valid plan");
-    let mut topology = Topology::of_plan(&plan);
+    let mut topology = Topology::from_plan(&plan);
     for shard in &mut topology.shards {
         shard.leader = shard.nominal_leader();
         shard.term = Term(1);
@@ -64,20 +64,20 @@ fn cluster() -> Topology {
     topology
 }
 
-fn healthy(_: NodeId) -> Health {
+fn healthy(_: NodeId) -> PeerHealth {
     let pong_received_ms = 1_795_241_843_394;
-    Health { is_connected: true, pong_received_ms, offset: 56, ..Health::default() }
+    PeerHealth { is_connected: true, pong_received_ms, offset: 56, ..PeerHealth::default() }
 }
 
 /// Calls `query` with node A's view of the cluster.
-fn seen<T>(
+fn with_view<T>(
     topology: &Topology,
     preferred: EndpointType,
-    health: &dyn Fn(NodeId) -> Health,
-    ask: impl FnOnce(&View<'_>) -> T,
+    health: &dyn Fn(NodeId) -> PeerHealth,
+    query: impl FnOnce(&View<'_>) -> T,
 ) -> T {
     let hints = LeaderHints::default();
-    ask(&View { topology, hints: &hints, myself: id(A), preferred, tls: false, health })
+    query(&View { topology, hints: &hints, myself: id(A), preferred, tls: false, health })
 }
 
 fn show_nodes(view: &View<'_>) -> String {
@@ -85,8 +85,8 @@ fn show_nodes(view: &View<'_>) -> String {
 }
 
 #[test]
-fn nodes_of_a_healthy_cluster() {
-    let text = seen(&cluster(), EndpointType::Ip, &healthy, show_nodes);
+fn nodes_lists_healthy_cluster() {
+    let text = with_view(&cluster(), EndpointType::Ip, &healthy, show_nodes);
     assert_eq!(
         text,
         "1f3c00835284f9524e77034cf9d63ab78ea6afa8 127.0.0.1:27432@37432,h2.example master - 0 1795241843394 2 connected 5461-10922\n\
@@ -97,21 +97,21 @@ fn nodes_of_a_healthy_cluster() {
 }
 
 #[test]
-fn nodes_after_a_failure_and_with_gaps() {
+fn nodes_shows_failures_and_slot_gaps() {
     let mut topology = cluster();
     let slots = [7, 9, 10].map(|number| SlotRange::new(number, number).expect("a slot"));
     topology.apply(Change::ReleaseSlots { shard: shard(1), slots: slots.into() });
     let health = |node| match node {
-        node if node == id(B) => Health {
+        node if node == id(B) => PeerHealth {
             liveness: Liveness::Failed,
             ping_sent_ms: 1_795_242_120_375,
             pong_received_ms: 1_795_242_118_000,
-            ..Health::default()
+            ..PeerHealth::default()
         },
-        node if node == id(C) => Health { liveness: Liveness::Suspected, ..healthy(node) },
+        node if node == id(C) => PeerHealth { liveness: Liveness::Suspected, ..healthy(node) },
         node => healthy(node),
     };
-    let text = seen(&topology, EndpointType::Ip, &health, show_nodes);
+    let text = with_view(&topology, EndpointType::Ip, &health, show_nodes);
     let lines: Vec<&str> = text.lines().collect();
     assert_eq!(
         lines[0],
@@ -123,34 +123,34 @@ fn nodes_after_a_failure_and_with_gaps() {
 
 /// Matches Redis's output on a node that has not learned its own address.
 #[test]
-fn nodes_of_a_node_alone() {
+fn nodes_shows_empty_host_on_single_node() {
     let address = crate::Address { port: 27440, bus_port: 37440, ..crate::Address::default() };
-    let plan = Plan::alone(crate::ClusterId::new([1; 20]), id(A), shard(1), address);
-    let topology = Topology::of_plan(&plan.expect("a valid plan"));
-    let health = |_| Health::default();
-    let text = seen(&topology, EndpointType::Ip, &health, show_nodes);
+    let plan = Plan::single_node(crate::ClusterId::new([1; 20]), id(A), shard(1), address);
+    let topology = Topology::from_plan(&plan.expect("a valid plan"));
+    let health = |_| PeerHealth::default();
+    let text = with_view(&topology, EndpointType::Ip, &health, show_nodes);
     assert_eq!(
         text,
         "77fa4b83c0ece5b2d262f7dff96db5b5a7d82535 :27440@37440 myself,master - 0 0 1 connected 0-16383\n"
     );
-    let slots = seen(&topology, EndpointType::Ip, &health, show_slots);
+    let slots = with_view(&topology, EndpointType::Ip, &health, show_slots);
     assert_eq!(slots, ["0-16383 [ 27440 77fa]"]);
 }
 
 #[test]
-fn replicas_are_lines_of_nodes() {
+fn replicas_uses_nodes_line_format() {
     let topology = cluster();
-    let ask = |argument| {
-        seen(&topology, EndpointType::Ip, &healthy, |view| view.replicas(argument))
+    let query = |argument| {
+        with_view(&topology, EndpointType::Ip, &healthy, |view| view.replicas(argument))
             .map_err(|error| error.to_string())
     };
     let line = "4cee7a3954f9f630f58189dfd21a46556c358879 127.0.0.1:27434@37434 slave 77fa4b83c0ece5b2d262f7dff96db5b5a7d82535 0 1795241843394 1 connected";
-    assert_eq!(ask(A), Ok([line.into()].into()));
-    assert_eq!(ask(B), Ok(Vec::new()));
-    assert_eq!(ask(A2), Err("The specified node is not a master".into()));
-    assert_eq!(ask("deadbeef"), Err("Unknown node deadbeef".into()));
-    let nobody = "0000000000000000000000000000000000000000";
-    assert_eq!(ask(nobody), Err(format!("Unknown node {nobody}")));
+    assert_eq!(query(A), Ok([line.into()].into()));
+    assert_eq!(query(B), Ok(Vec::new()));
+    assert_eq!(query(A2), Err("The specified node is not a master".into()));
+    assert_eq!(query("deadbeef"), Err("Unknown node deadbeef".into()));
+    let unknown_id = "0000000000000000000000000000000000000000";
+    assert_eq!(query(unknown_id), Err(format!("Unknown node {unknown_id}")));
 }
 
 /// An entry on one line: `start-end [endpoint port id key=value…]…`, with the
@@ -169,7 +169,7 @@ fn show_slots(view: &View<'_>) -> Vec<String> {
 }
 
 #[test]
-fn slots_name_the_preferred_endpoint_and_add_the_others() {
+fn slots_uses_preferred_endpoint_and_lists_others_as_metadata() {
     let table = [
         (
             EndpointType::Ip,
@@ -197,18 +197,18 @@ fn slots_name_the_preferred_endpoint_and_add_the_others() {
         ),
     ];
     for (preferred, expected) in table {
-        let shown = seen(&cluster(), preferred, &healthy, show_slots);
+        let shown = with_view(&cluster(), preferred, &healthy, show_slots);
         assert_eq!(shown, expected, "{preferred:?}");
     }
 }
 
 #[test]
-fn slots_leave_out_replicas_that_cannot_serve() {
-    let failed = |node| Health { liveness: Liveness::Failed, ..healthy(node) };
-    let empty = |node| Health { offset: 0, ..healthy(node) };
-    let health: [&dyn Fn(NodeId) -> Health; 2] = [&failed, &empty];
+fn slots_omits_failed_and_empty_replicas() {
+    let failed = |node| PeerHealth { liveness: Liveness::Failed, ..healthy(node) };
+    let empty = |node| PeerHealth { offset: 0, ..healthy(node) };
+    let health: [&dyn Fn(NodeId) -> PeerHealth; 2] = [&failed, &empty];
     for health in health {
-        let shown = seen(&cluster(), EndpointType::Ip, health, show_slots);
+        let shown = with_view(&cluster(), EndpointType::Ip, health, show_slots);
         assert_eq!(shown[0], "0-5460 [127.0.0.1 27431 77fa hostname=h1.example]");
     }
 }
@@ -235,11 +235,11 @@ fn shards_list_every_node_with_its_health() {
     topology.nodes.get_mut(&id(C)).expect("the node exists").tls_port = 17433;
     topology.nodes.get_mut(&id(A)).expect("the node exists").zone = Some("eu-1".into());
     let health = |node| match node {
-        node if node == id(A2) => Health { offset: 0, ..healthy(node) },
-        node if node == id(B) => Health { liveness: Liveness::Failed, ..healthy(node) },
+        node if node == id(A2) => PeerHealth { offset: 0, ..healthy(node) },
+        node if node == id(B) => PeerHealth { liveness: Liveness::Failed, ..healthy(node) },
         node => healthy(node),
     };
-    let shown = seen(&topology, EndpointType::Hostname, &health, show_shards);
+    let shown = with_view(&topology, EndpointType::Hostname, &health, show_shards);
     let expected: [(&str, &[&str]); 3] = [
         (
             "0-5460",
@@ -266,20 +266,20 @@ fn shards_list_every_node_with_its_health() {
         assert_eq!(nodes, expected_nodes);
     }
     assert_eq!(shown.len(), 3);
-    let unknown = seen(&topology, EndpointType::UnknownEndpoint, &health, show_shards);
+    let unknown = with_view(&topology, EndpointType::UnknownEndpoint, &health, show_shards);
     assert!(unknown[0].1[0].contains(" endpoint= hostname=h1.example "));
 }
 
 #[test]
-fn info_has_the_lines_of_redis() {
+fn info_matches_redis() {
     let messages = [
         MessageCount { kind: "ping", sent: 11, received: 13 },
         MessageCount { kind: "pong", sent: 16, received: 11 },
         MessageCount { kind: "meet", sent: 0, received: 3 },
     ];
     let facts =
-        InfoFacts { require_full_coverage: true, messages: &messages, ..InfoFacts::default() };
-    let text = seen(&cluster(), EndpointType::Ip, &healthy, |view| view.info(&facts));
+        InfoInputs { require_full_coverage: true, messages: &messages, ..InfoInputs::default() };
+    let text = with_view(&cluster(), EndpointType::Ip, &healthy, |view| view.info(&facts));
     let expected = "cluster_state:ok\r\n\
          cluster_slots_assigned:16384\r\n\
          cluster_slots_ok:16384\r\n\
@@ -302,10 +302,10 @@ fn info_has_the_lines_of_redis() {
 
 /// A cluster with the health of its nodes, and the first five values of
 /// `CLUSTER INFO`.
-type InfoCase<'a> = (&'a str, Topology, &'a dyn Fn(NodeId) -> Health, [&'a str; 5]);
+type InfoCase<'a> = (&'a str, Topology, &'a dyn Fn(NodeId) -> PeerHealth, [&'a str; 5]);
 
 #[test]
-fn the_state_follows_the_slots_that_are_served() {
+fn cluster_state_reflects_slot_coverage() {
     let one = Vec::from([SlotRange::new(0, 0).expect("a slot")]);
     let release = Change::ReleaseSlots { shard: shard(1), slots: one };
     let mut gap = cluster();
@@ -313,8 +313,8 @@ fn the_state_follows_the_slots_that_are_served() {
     let mut leaderless = cluster();
     leaderless.shards[1].leader = None;
     let failed = |node| match node {
-        node if node == id(B) => Health { liveness: Liveness::Failed, ..healthy(node) },
-        node => Health { liveness: Liveness::Suspected, ..healthy(node) },
+        node if node == id(B) => PeerHealth { liveness: Liveness::Failed, ..healthy(node) },
+        node => PeerHealth { liveness: Liveness::Suspected, ..healthy(node) },
     };
     let table: [InfoCase<'_>; 4] = [
         ("healthy", cluster(), &healthy, ["ok", "16384", "16384", "0", "0"]),
@@ -323,17 +323,17 @@ fn the_state_follows_the_slots_that_are_served() {
         ("dead leader", cluster(), &failed, ["fail", "16384", "5461", "5461", "5462"]),
     ];
     for (name, topology, health, expected) in table {
-        let facts = InfoFacts { require_full_coverage: true, ..InfoFacts::default() };
-        let text = seen(&topology, EndpointType::Ip, health, |view| view.info(&facts));
+        let facts = InfoInputs { require_full_coverage: true, ..InfoInputs::default() };
+        let text = with_view(&topology, EndpointType::Ip, health, |view| view.info(&facts));
         let values: Vec<&str> =
             text.lines().take(5).filter_map(|line| Some(line.split_once(':')?.1)).collect();
         assert_eq!(values, expected, "{name}");
-        assert!(seen(&topology, EndpointType::Ip, health, |view| view.is_ok(false)), "{name}");
+        assert!(with_view(&topology, EndpointType::Ip, health, |view| view.is_ok(false)), "{name}");
     }
 }
 
 #[test]
-fn clients_with_tls_are_told_of_tls_ports() {
+fn tls_clients_get_tls_ports() {
     let mut topology = cluster();
     topology.nodes.get_mut(&id(C)).expect("the node exists").tls_port = 17433;
     let hints = LeaderHints::default();
@@ -352,10 +352,10 @@ fn clients_with_tls_are_told_of_tls_ports() {
 }
 
 #[test]
-fn what_is_heard_of_a_new_leader_is_shown_at_once() {
+fn leader_hint_is_reported_immediately() {
     let topology = cluster();
     let mut hints = LeaderHints::default();
-    hints.note(shard(1), id(A2), Term(2));
+    hints.record_leader(shard(1), id(A2), Term(2));
     let preferred = EndpointType::Ip;
     let view = View {
         topology: &topology,
@@ -375,7 +375,7 @@ fn what_is_heard_of_a_new_leader_is_shown_at_once() {
 }
 
 #[test]
-fn links_are_maps_of_six() {
+fn links_matches_redis() {
     let link = |direction, send_buffer_used| Link {
         direction,
         node: id(C),

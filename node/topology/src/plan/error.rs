@@ -5,7 +5,7 @@ use core::fmt;
 
 use super::{SHARD_MEMBERS_MAX, TOPOLOGY_VOTERS_MAX};
 use crate::id::{NodeId, ShardId};
-use crate::node::BadAddress;
+use crate::node::AddressError;
 use crate::slot::{SLOT_COUNT, Slot};
 
 /// The reason why a plan is invalid or cannot be built.
@@ -13,28 +13,28 @@ use crate::slot::{SLOT_COUNT, Slot};
 #[expect(missing_docs, reason = "the Display implementation describes each variant")]
 pub enum PlanError {
     Json(String),
-    Sealed,
+    DecryptionFailed,
     NoNodes,
     NoShards,
-    TwiceNode(NodeId),
-    SameRaftId(NodeId, NodeId),
-    BadAddress(NodeId, BadAddress),
-    TwiceAddress { address: String, nodes: [NodeId; 2] },
-    TwiceShard(ShardId),
+    DuplicateNode(NodeId),
+    RaftIdCollision(NodeId, NodeId),
+    InvalidAddress(NodeId, AddressError),
+    DuplicateAddress { address: String, nodes: [NodeId; 2] },
+    DuplicateShard(ShardId),
     EmptyShard(ShardId),
-    CrowdedShard { shard: ShardId, members: usize },
+    TooManyMembers { shard: ShardId, members: usize },
     UnknownMember { shard: ShardId, node: NodeId },
-    ForeignMember { shard: ShardId, node: NodeId },
-    TwiceMember { shard: ShardId, node: NodeId },
-    HomelessNode(NodeId),
-    TwiceSlot { slot: Slot, shards: [ShardId; 2] },
+    MemberOfOtherShard { shard: ShardId, node: NodeId },
+    DuplicateMember { shard: ShardId, node: NodeId },
+    NodeWithoutShard(NodeId),
+    DuplicateSlot { slot: Slot, shards: [ShardId; 2] },
     UncoveredSlots { first: Slot, count: u16 },
     VoterCount(usize),
     UnknownVoter(NodeId),
-    TwiceVoter(NodeId),
+    DuplicateVoter(NodeId),
     FirstNodeMustVote(NodeId),
-    UnknownGuest(NodeId),
-    BadSeed,
+    UnknownInvitee(NodeId),
+    InvalidSeed,
     TooFewNodes { nodes: usize, per_shard: usize },
     UnevenNodes { nodes: usize, per_shard: usize },
     TooManyReplicas(usize),
@@ -44,41 +44,41 @@ pub enum PlanError {
 impl fmt::Display for PlanError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Json(problem) => write!(f, "invalid plan JSON: {problem}"),
-            Self::Sealed => f.write_str(
+            Self::Json(error) => write!(f, "invalid plan JSON: {error}"),
+            Self::DecryptionFailed => f.write_str(
                 "the plan is not sealed with this node's current key; fetch the key again",
             ),
             Self::NoNodes => f.write_str("the plan has no nodes"),
             Self::NoShards => f.write_str("the plan has no shards"),
-            Self::TwiceNode(node) => write!(f, "node {node} is listed twice"),
-            Self::SameRaftId(one, other) => write!(
+            Self::DuplicateNode(node) => write!(f, "node {node} is listed twice"),
+            Self::RaftIdCollision(one, other) => write!(
                 f,
                 "the IDs of nodes {one} and {other} start with the same 16 digits, so their \
                  Raft IDs collide; give one of them a new data directory"
             ),
-            Self::BadAddress(node, problem) => write!(f, "node {node}: {problem}"),
-            Self::TwiceAddress { address, nodes: [one, other] } => {
+            Self::InvalidAddress(node, error) => write!(f, "node {node}: {error}"),
+            Self::DuplicateAddress { address, nodes: [one, other] } => {
                 write!(f, "nodes {one} and {other} both have the address {address}")
             }
-            Self::TwiceShard(shard) => write!(f, "shard {shard} is listed twice"),
+            Self::DuplicateShard(shard) => write!(f, "shard {shard} is listed twice"),
             Self::EmptyShard(shard) => write!(f, "shard {shard} has no members"),
-            Self::CrowdedShard { shard, members } => write!(
+            Self::TooManyMembers { shard, members } => write!(
                 f,
                 "shard {shard} has {members} members; the maximum is {SHARD_MEMBERS_MAX}"
             ),
             Self::UnknownMember { shard, node } => {
                 write!(f, "shard {shard} has the member {node}, which is not a node of the plan")
             }
-            Self::ForeignMember { shard, node } => {
+            Self::MemberOfOtherShard { shard, node } => {
                 write!(f, "shard {shard} has the member {node}, which belongs to another shard")
             }
-            Self::TwiceMember { shard, node } => {
+            Self::DuplicateMember { shard, node } => {
                 write!(f, "shard {shard} lists its member {node} twice")
             }
-            Self::HomelessNode(node) => {
+            Self::NodeWithoutShard(node) => {
                 write!(f, "node {node} is not a member of the shard that it names")
             }
-            Self::TwiceSlot { slot, shards: [one, other] } => {
+            Self::DuplicateSlot { slot, shards: [one, other] } => {
                 write!(f, "slot {slot} is assigned to both shard {one} and shard {other}")
             }
             Self::UncoveredSlots { first, count } => {
@@ -90,14 +90,14 @@ impl fmt::Display for PlanError {
             Self::UnknownVoter(node) => {
                 write!(f, "the topology voter {node} is not a node of the plan")
             }
-            Self::TwiceVoter(node) => write!(f, "the topology voter {node} is listed twice"),
+            Self::DuplicateVoter(node) => write!(f, "the topology voter {node} is listed twice"),
             Self::FirstNodeMustVote(node) => {
                 write!(f, "the first node, {node}, bootstraps the topology group and must be a voter")
             }
-            Self::UnknownGuest(node) => {
+            Self::UnknownInvitee(node) => {
                 write!(f, "the invitation is for node {node}, which is not among its nodes")
             }
-            Self::BadSeed => f.write_str("the hash seed of an invitation must be 32 hexadecimal digits"),
+            Self::InvalidSeed => f.write_str("the hash seed of an invitation must be 32 hexadecimal digits"),
             Self::TooFewNodes { nodes, per_shard } => {
                 write!(f, "{nodes} nodes are too few for one shard of {per_shard}")
             }

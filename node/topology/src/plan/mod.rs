@@ -17,7 +17,7 @@
 //! stored in the replicated topology; see [`Plan::without_secret`].
 
 mod error;
-mod guest;
+mod invitation;
 mod planner;
 mod sealed;
 mod voters;
@@ -31,7 +31,7 @@ use core::fmt;
 use serde::{Deserialize, Serialize};
 
 pub use error::{PlanError, PlanWarning};
-pub use guest::Guest;
+pub use invitation::Invitee;
 pub use planner::{PlanOptions, even_slots};
 pub use sealed::PlanKey;
 pub use voters::{choose_voters, revise_voters};
@@ -65,7 +65,7 @@ pub struct Plan {
     pub topology_voters: Vec<NodeId>,
     /// Set if the plan is an invitation to join a running cluster.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub guest: Option<Guest>,
+    pub guest: Option<Invitee>,
 }
 
 /// One shard of a [`Plan`].
@@ -85,7 +85,7 @@ pub struct Secret(pub String);
 
 impl Secret {
     /// Creates a cluster secret by hex-encoding random bytes.
-    pub fn draw(random: [u8; 32]) -> Self {
+    pub fn from_random(random: [u8; 32]) -> Self {
         Self(random.iter().map(|byte| format!("{byte:02x}")).collect())
     }
 }
@@ -134,7 +134,7 @@ impl Plan {
         self.check_members()?;
         self.check_slots()?;
         self.check_voters()?;
-        self.check_guest()?;
+        self.check_invitee()?;
         Ok(self.shards.iter().flat_map(|shard| self.warnings_of(shard)).collect())
     }
 
@@ -146,14 +146,14 @@ impl Plan {
         let mut addresses = BTreeMap::new();
         for node in &self.nodes {
             match raft_ids.insert(node.id.raft_id(), node.id) {
-                Some(other) if other == node.id => return Err(PlanError::TwiceNode(node.id)),
-                Some(other) => return Err(PlanError::SameRaftId(other, node.id)),
+                Some(other) if other == node.id => return Err(PlanError::DuplicateNode(node.id)),
+                Some(other) => return Err(PlanError::RaftIdCollision(other, node.id)),
                 None => {}
             }
             let alone = self.nodes.len() == 1;
             let address = node.address();
-            let checked = if alone { address.check_unless_unknown() } else { address.check() };
-            checked.map_err(|problem| PlanError::BadAddress(node.id, problem))?;
+            let checked = if alone { address.check_allowing_empty_host() } else { address.check() };
+            checked.map_err(|error| PlanError::InvalidAddress(node.id, error))?;
             // In a running cluster, a node may reuse the address of a former node.
             if self.guest.is_some() {
                 continue;
@@ -162,7 +162,7 @@ impl Plan {
                 let taken = addresses.insert((&node.host, port), node.id);
                 if let Some(other) = taken.filter(|other| port != 0 && *other != node.id) {
                     let address = format!("{}:{port}", node.host);
-                    return Err(PlanError::TwiceAddress { address, nodes: [other, node.id] });
+                    return Err(PlanError::DuplicateAddress { address, nodes: [other, node.id] });
                 }
             }
         }
@@ -177,31 +177,31 @@ impl Plan {
             }
             _ => {}
         }
-        let homes: BTreeMap<NodeId, ShardId> =
+        let shard_by_node: BTreeMap<NodeId, ShardId> =
             self.nodes.iter().map(|node| (node.id, node.shard)).collect();
         let mut shards = BTreeSet::new();
-        let mut housed = BTreeSet::new();
+        let mut seen_members = BTreeSet::new();
         for shard in &self.shards {
             if !shards.insert(shard.id) {
-                return Err(PlanError::TwiceShard(shard.id));
+                return Err(PlanError::DuplicateShard(shard.id));
             }
-            check_members_of(shard, &homes, &mut housed)?;
+            check_members_of(shard, &shard_by_node, &mut seen_members)?;
         }
-        match self.nodes.iter().find(|node| !housed.contains(&node.id)) {
-            Some(node) => Err(PlanError::HomelessNode(node.id)),
+        match self.nodes.iter().find(|node| !seen_members.contains(&node.id)) {
+            Some(node) => Err(PlanError::NodeWithoutShard(node.id)),
             None => Ok(()),
         }
     }
 
     fn check_slots(&self) -> Result<(), PlanError> {
         let mut map = SlotMap::empty();
-        for (place, shard) in self.shards.iter().enumerate() {
+        for (index, shard) in self.shards.iter().enumerate() {
             for slot in shard.slots.iter().flat_map(|range| range.slots()) {
                 if let Some(owner) = map.owner(slot) {
                     let shards = [self.shards[owner].id, shard.id];
-                    return Err(PlanError::TwiceSlot { slot, shards });
+                    return Err(PlanError::DuplicateSlot { slot, shards });
                 }
-                map.set(slot, Some(place));
+                map.set(slot, Some(index));
             }
         }
         let mut uncovered = SlotRange::ALL.slots().filter(|slot| map.owner(*slot).is_none());
@@ -222,12 +222,12 @@ impl Plan {
         Ok(())
     }
 
-    fn check_guest(&self) -> Result<(), PlanError> {
+    fn check_invitee(&self) -> Result<(), PlanError> {
         let Some(guest) = &self.guest else { return Ok(()) };
         if self.node(guest.node).is_none() {
-            return Err(PlanError::UnknownGuest(guest.node));
+            return Err(PlanError::UnknownInvitee(guest.node));
         }
-        guest.seed().map(drop).ok_or(PlanError::BadSeed)
+        guest.seed().map(drop).ok_or(PlanError::InvalidSeed)
     }
 
     fn warnings_of(&self, shard: &PlannedShard) -> Vec<PlanWarning> {
@@ -252,21 +252,21 @@ impl Plan {
 /// `shard_by_node` holds the shard that each node names. `seen_members` accumulates across shards.
 fn check_members_of(
     planned: &PlannedShard,
-    homes: &BTreeMap<NodeId, ShardId>,
-    housed: &mut BTreeSet<NodeId>,
+    shard_by_node: &BTreeMap<NodeId, ShardId>,
+    seen_members: &mut BTreeSet<NodeId>,
 ) -> Result<(), PlanError> {
     let shard = planned.id;
     match planned.members.len() {
         0 => return Err(PlanError::EmptyShard(shard)),
         1..=SHARD_MEMBERS_MAX => {}
-        members => return Err(PlanError::CrowdedShard { shard, members }),
+        members => return Err(PlanError::TooManyMembers { shard, members }),
     }
     for &node in &planned.members {
-        match homes.get(&node) {
+        match shard_by_node.get(&node) {
             None => return Err(PlanError::UnknownMember { shard, node }),
-            Some(home) if *home != shard => return Err(PlanError::ForeignMember { shard, node }),
-            Some(_) if !housed.insert(node) => {
-                return Err(PlanError::TwiceMember { shard, node });
+            Some(home) if *home != shard => return Err(PlanError::MemberOfOtherShard { shard, node }),
+            Some(_) if !seen_members.insert(node) => {
+                return Err(PlanError::DuplicateMember { shard, node });
             }
             Some(_) => {}
         }
@@ -288,7 +288,7 @@ pub(crate) fn check_voters(
             return Err(PlanError::UnknownVoter(voter));
         }
         if !seen.insert(voter) {
-            return Err(PlanError::TwiceVoter(voter));
+            return Err(PlanError::DuplicateVoter(voter));
         }
     }
     Ok(())

@@ -34,19 +34,19 @@ impl Plan {
     pub fn new(nodes: Vec<(NodeId, Address)>, options: PlanOptions<'_>) -> Result<Self, PlanError> {
         let per_shard = 1 + options.replicas_per_shard;
         let shard_count = shard_count(nodes.len(), per_shard)?;
-        let dealt = deal(&nodes, shard_count);
+        let assignment = assign_to_shards(&nodes, shard_count);
         let shard_ids: Vec<ShardId> = (0..shard_count).map(|_| (options.shard_id)()).collect();
-        let shards = shard_ids.iter().zip(even_slots(shard_count)).zip(&dealt);
+        let shards = shard_ids.iter().zip(even_slots(shard_count)).zip(&assignment);
         let shards = shards
-            .map(|((id, slots), places)| PlannedShard {
+            .map(|((id, slots), indexes)| PlannedShard {
                 id: *id,
                 slots: [slots].into(),
-                members: places.iter().map(|place| nodes[*place].0).collect(),
+                members: indexes.iter().map(|index| nodes[*index].0).collect(),
             })
             .collect();
-        let home = |place| dealt.iter().position(|places| places.contains(&place));
-        let nodes = nodes.into_iter().enumerate().map(|(place, (id, address))| {
-            let shard = shard_ids[home(place).expect("every node was assigned to a shard")];
+        let home = |index| assignment.iter().position(|indexes| indexes.contains(&index));
+        let nodes = nodes.into_iter().enumerate().map(|(index, (id, address))| {
+            let shard = shard_ids[home(index).expect("every node was assigned to a shard")];
             Node::new(id, shard, address)
         });
         let mut plan = Self {
@@ -68,7 +68,7 @@ impl Plan {
     ///
     /// # Errors
     /// Returns an error if the address is invalid.
-    pub fn alone(
+    pub fn single_node(
         cluster_id: ClusterId,
         node: NodeId,
         shard: ShardId,
@@ -124,35 +124,35 @@ fn shard_count(nodes: usize, per_shard: usize) -> Result<usize, PlanError> {
 pub fn even_slots(count: usize) -> Vec<SlotRange> {
     let total = usize::from(SLOT_COUNT);
     assert!((1..=total).contains(&count), "the shard count must be between 1 and the slot count");
-    let start = |place: usize| (2 * place * total + count) / (2 * count);
+    let start = |index: usize| (2 * index * total + count) / (2 * count);
     (0..count)
-        .map(|place| SlotRange::new(start(place) as u16, (start(place + 1) - 1) as u16))
+        .map(|index| SlotRange::new(start(index) as u16, (start(index + 1) - 1) as u16))
         .collect::<Result<_, _>>()
         .expect("each range has at least one slot")
 }
 
 /// Returns the node indexes of each shard, starting with its first leader.
-fn deal(nodes: &[(NodeId, Address)], shard_count: usize) -> Vec<Vec<usize>> {
+fn assign_to_shards(nodes: &[(NodeId, Address)], shard_count: usize) -> Vec<Vec<usize>> {
     let mut hosts: Vec<(&str, Vec<usize>)> = Vec::new();
-    for (place, (_, address)) in nodes.iter().enumerate() {
+    for (index, (_, address)) in nodes.iter().enumerate() {
         match hosts.iter_mut().find(|(host, _)| *host == address.host) {
-            Some((_, places)) => places.push(place),
-            None => hosts.push((&address.host, [place].into())),
+            Some((_, indexes)) => indexes.push(index),
+            None => hosts.push((&address.host, [index].into())),
         }
     }
-    let mut dealt = alloc::vec![Vec::new(); shard_count];
-    for (turn, place) in hosts.into_iter().flat_map(|(_, places)| places).enumerate() {
-        dealt[turn % shard_count].push(place);
+    let mut assignment = alloc::vec![Vec::new(); shard_count];
+    for (turn, index) in hosts.into_iter().flat_map(|(_, indexes)| indexes).enumerate() {
+        assignment[turn % shard_count].push(index);
     }
     let mut leaders_on: BTreeMap<&str, usize> = BTreeMap::new();
-    for places in &mut dealt {
-        let host = |place: usize| nodes[place].1.host.as_str();
-        let load = |place: usize| leaders_on.get(host(place)).copied().unwrap_or(0);
-        let best = (0..places.len())
-            .min_by_key(|seat| load(places[*seat]))
+    for indexes in &mut assignment {
+        let host = |index: usize| nodes[index].1.host.as_str();
+        let load = |index: usize| leaders_on.get(host(index)).copied().unwrap_or(0);
+        let best = (0..indexes.len())
+            .min_by_key(|seat| load(indexes[*seat]))
             .expect("every shard was assigned a node");
-        *leaders_on.entry(host(places[best])).or_default() += 1;
-        places[..=best].rotate_right(1);
+        *leaders_on.entry(host(indexes[best])).or_default() += 1;
+        indexes[..=best].rotate_right(1);
     }
-    dealt
+    assignment
 }

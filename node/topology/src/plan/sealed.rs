@@ -37,8 +37,8 @@ impl PlanKey {
         if text.starts_with(b"{") {
             return Plan::from_json(text);
         }
-        let sealed = BASE64_STANDARD.decode(text).map_err(|_| PlanError::Sealed)?;
-        Plan::from_json(&self.0.unseal(&sealed).map_err(|_| PlanError::Sealed)?)
+        let sealed = BASE64_STANDARD.decode(text).map_err(|_| PlanError::DecryptionFailed)?;
+        Plan::from_json(&self.0.unseal(&sealed).map_err(|_| PlanError::DecryptionFailed)?)
     }
 }
 

@@ -19,7 +19,7 @@ use crate::node::Node;
 pub fn choose_voters(nodes: &[Node]) -> Vec<NodeId> {
     let nodes: Vec<&Node> = nodes.iter().collect();
     let mut chosen = Vec::new();
-    fill(&mut chosen, &nodes, |_| true);
+    add_missing_voters(&mut chosen, &nodes, |_| true);
     chosen.into_iter().map(|node| node.id).collect()
 }
 
@@ -33,23 +33,23 @@ pub fn revise_voters<'a>(
     let nodes: Vec<&Node> = nodes.into_iter().collect();
     let find = |id: &NodeId| nodes.iter().find(|node| node.id == *id).copied();
     let mut chosen: Vec<&Node> = current.iter().filter_map(find).collect();
-    while chosen.len() > wanted(nodes.len()) {
-        let without = |place: usize| {
+    while chosen.len() > desired_voter_count(nodes.len()) {
+        let without = |index: usize| {
             let mut rest = chosen.clone();
-            rest.remove(place);
-            exposure(&rest, &is_alive)
+            rest.remove(index);
+            failure_risk(&rest, &is_alive)
         };
-        let spare = (0..chosen.len()).min_by_key(|place| without(*place));
+        let spare = (0..chosen.len()).min_by_key(|index| without(*index));
         chosen.remove(spare.expect("there is a surplus voter"));
     }
-    fill(&mut chosen, &nodes, &is_alive);
-    while let Some((place, better)) = improvement(&chosen, &nodes, &is_alive) {
-        chosen[place] = better;
+    add_missing_voters(&mut chosen, &nodes, &is_alive);
+    while let Some((index, better)) = best_swap(&chosen, &nodes, &is_alive) {
+        chosen[index] = better;
     }
     chosen.into_iter().map(|node| node.id).collect()
 }
 
-fn wanted(nodes: usize) -> usize {
+fn desired_voter_count(nodes: usize) -> usize {
     match nodes {
         0 => 0,
         1 | 2 => 1,
@@ -58,9 +58,9 @@ fn wanted(nodes: usize) -> usize {
     }
 }
 
-fn fill<'a>(chosen: &mut Vec<&'a Node>, nodes: &[&'a Node], is_alive: impl Fn(NodeId) -> bool) {
-    while chosen.len() < wanted(nodes.len()) {
-        let crowd = |node: &Node| {
+fn add_missing_voters<'a>(chosen: &mut Vec<&'a Node>, nodes: &[&'a Node], is_alive: impl Fn(NodeId) -> bool) {
+    while chosen.len() < desired_voter_count(nodes.len()) {
+        let cost = |node: &Node| {
             let alike = |same: fn(&Node, &Node) -> bool| {
                 chosen.iter().filter(|voter| same(voter, node)).count()
             };
@@ -71,46 +71,46 @@ fn fill<'a>(chosen: &mut Vec<&'a Node>, nodes: &[&'a Node], is_alive: impl Fn(No
                 alike(|one, other| one.host == other.host),
             )
         };
-        let free = nodes.iter().filter(|node| is_free(chosen, node));
+        let free = nodes.iter().filter(|node| is_non_voter(chosen, node));
         // Duplicate IDs exhaust the candidates early; validation then rejects the plan.
-        let Some(next) = free.min_by_key(|node| crowd(node)) else { return };
+        let Some(next) = free.min_by_key(|node| cost(node)) else { return };
         chosen.push(next);
     }
 }
 
-fn is_free(chosen: &[&Node], node: &Node) -> bool {
+fn is_non_voter(chosen: &[&Node], node: &Node) -> bool {
     chosen.iter().all(|voter| voter.id != node.id)
 }
 
 /// Returns the swap that lowers the risk most, if any: the voter's index and its replacement.
-fn improvement<'a>(
+fn best_swap<'a>(
     chosen: &[&'a Node],
     nodes: &[&'a Node],
     is_alive: &impl Fn(NodeId) -> bool,
 ) -> Option<(usize, &'a Node)> {
-    let now = exposure(chosen, is_alive);
-    let free = nodes.iter().copied().filter(|node| is_free(chosen, node));
-    let exchanges = free.flat_map(|node| (0..chosen.len()).map(move |place| (place, node)));
-    let weighed = exchanges.map(|(place, node)| {
+    let now = failure_risk(chosen, is_alive);
+    let free = nodes.iter().copied().filter(|node| is_non_voter(chosen, node));
+    let exchanges = free.flat_map(|node| (0..chosen.len()).map(move |index| (index, node)));
+    let scored = exchanges.map(|(index, node)| {
         let mut then = chosen.to_vec();
-        then[place] = node;
-        (exposure(&then, is_alive), (place, node))
+        then[index] = node;
+        (failure_risk(&then, is_alive), (index, node))
     });
-    let (best, exchange) = weighed.min_by_key(|(then, _)| *then)?;
+    let (best, exchange) = scored.min_by_key(|(then, _)| *then)?;
     (best < now).then_some(exchange)
 }
 
 /// Scores a voter set's exposure to correlated failures; lower is better. Compared
 /// lexicographically: the number of failed voters, then the sum of squared voter counts per zone,
 /// host and shard. A more even spread has a smaller sum.
-fn exposure(voters: &[&Node], is_alive: &impl Fn(NodeId) -> bool) -> [usize; 4] {
+fn failure_risk(voters: &[&Node], is_alive: &impl Fn(NodeId) -> bool) -> [usize; 4] {
     let dead = voters.iter().filter(|voter| !is_alive(voter.id)).count();
-    let zones = squares(voters.iter().map(|voter| &voter.zone));
-    let hosts = squares(voters.iter().map(|voter| &voter.host));
-    [dead, zones, hosts, squares(voters.iter().map(|voter| voter.shard))]
+    let zones = sum_of_squared_counts(voters.iter().map(|voter| &voter.zone));
+    let hosts = sum_of_squared_counts(voters.iter().map(|voter| &voter.host));
+    [dead, zones, hosts, sum_of_squared_counts(voters.iter().map(|voter| voter.shard))]
 }
 
-fn squares<K: Ord>(shared: impl Iterator<Item = K>) -> usize {
+fn sum_of_squared_counts<K: Ord>(shared: impl Iterator<Item = K>) -> usize {
     let mut counts: BTreeMap<K, usize> = BTreeMap::new();
     shared.for_each(|key| *counts.entry(key).or_default() += 1);
     counts.values().map(|count| count * count).sum()
@@ -154,7 +154,7 @@ mod tests {
     }
 
     #[test]
-    fn whoever_votes_goes_on_unless_another_is_better() {
+    fn voter_is_replaced_only_by_a_better_node() {
         let nodes = nine();
         let chosen = choose_voters(&nodes);
         assert_eq!(numbers(&chosen), [1, 5, 9, 2, 4]);
@@ -177,7 +177,7 @@ mod tests {
     proptest! {
         /// The result has the desired size, prefers live nodes, and is a fixed point.
         #[test]
-        fn voters_settle(
+        fn revise_voters_converges(
             places in prop::collection::vec((0_u8..4, 0_u8..5, 0_u8..4, any::<bool>()), 1..12),
             current in prop::collection::vec(1_u8..14, 0..6),
         ) {
@@ -189,7 +189,7 @@ mod tests {
             current.sort_unstable();
             current.dedup();
             let voters = revise_voters(&nodes, &current, is_alive);
-            prop_assert_eq!(voters.len(), wanted(nodes.len()));
+            prop_assert_eq!(voters.len(), desired_voter_count(nodes.len()));
             let alive = nodes.iter().filter(|node| is_alive(node.id)).count();
             let voting = voters.iter().filter(|voter| is_alive(**voter)).count();
             prop_assert_eq!(voting, alive.min(voters.len()));

@@ -6,19 +6,19 @@ use alloc::{format, vec};
 
 use proptest::prelude::*;
 
-use super::{address, job, nine_node_topology, nine_nodes, node, range, shard, told};
-use crate::migration::{Order, Phase, Side, Step};
+use super::{address, job, nine_node_topology, nine_nodes, node, range, shard, describe};
+use crate::migration::{MigrationSpec, Phase, Side, Step};
 use crate::{
-    Change, Epoch, FINISHED_JOBS_MAX, Functions, Node, Outcome, Plan, REMOVED_USERS_MAX, ShardId,
-    Slot, SlotRange, Term, Text, Topology, USERS_BYTES_MAX, UserChange,
+    Change, Epoch, FINISHED_JOBS_MAX, Functions, Node, ChangeOutcome, Plan, REMOVED_USERS_MAX, ShardId,
+    Slot, SlotRange, Term, ByteString, Topology, USERS_BYTES_MAX, UserChange,
 };
 
 fn owner(topology: &Topology, number: u16) -> Option<ShardId> {
     topology.shard_of(Slot::new(number).expect("a slot")).map(|shard| shard.id)
 }
 
-fn order(number: u8, slots: &[SlotRange], from: u8, to: u8) -> Order {
-    Order { id: job(number), slots: slots.to_vec(), from: shard(from), to: shard(to) }
+fn order(number: u8, slots: &[SlotRange], from: u8, to: u8) -> MigrationSpec {
+    MigrationSpec { id: job(number), slots: slots.to_vec(), from: shard(from), to: shard(to) }
 }
 
 fn start(number: u8, slots: &[SlotRange], from: u8, to: u8) -> Change {
@@ -50,38 +50,38 @@ fn lead(number: u8, leader: u8, term: u64) -> Change {
 }
 
 #[test]
-fn forming_takes_the_plan_over_once() {
+fn form_applies_plan_once() {
     let mut topology = Topology::unformed();
-    assert_eq!(told(&topology.apply(lead(1, 1, 1))), "the cluster is not formed yet");
+    assert_eq!(describe(&topology.apply(lead(1, 1, 1))), "the cluster is not formed yet");
     let plan = nine_nodes();
     let outcome = topology.apply(Change::form(&plan));
-    assert_eq!(outcome, Outcome::Applied { epoch: Epoch(3) });
+    assert_eq!(outcome, ChangeOutcome::Applied { epoch: Epoch(3) });
     assert_eq!(topology.cluster_id(), Some(plan.cluster_id));
     assert_eq!(topology.slots_of(shard(2)), [range(5461, 10922)]);
-    assert_eq!(topology.home_of(node(5)).map(|home| home.id), Some(shard(2)));
+    assert_eq!(topology.shard_of_node(node(5)).map(|home| home.id), Some(shard(2)));
     assert_eq!(topology.node_by_raft_id(node(5).raft_id()).map(|found| found.id), Some(node(5)));
     assert_eq!(topology.node_by_raft_id(5), None);
-    assert_eq!(topology.apply(Change::form(&plan)), Outcome::Unchanged);
+    assert_eq!(topology.apply(Change::form(&plan)), ChangeOutcome::Unchanged);
     let other = Plan { cluster_id: crate::ClusterId::new([8; 20]), ..plan };
-    assert_eq!(told(&topology.apply(Change::form(&other))), "the cluster is already formed");
-    let mut spoilt = nine_nodes();
-    spoilt.nodes.clear();
-    let refused = Topology::unformed().apply(Change::form(&spoilt));
-    assert_eq!(told(&refused), "the plan has no nodes");
+    assert_eq!(describe(&topology.apply(Change::form(&other))), "the cluster is already formed");
+    let mut invalid = nine_nodes();
+    invalid.nodes.clear();
+    let refused = Topology::unformed().apply(Change::form(&invalid));
+    assert_eq!(describe(&refused), "the plan has no nodes");
 }
 
 #[test]
 fn only_a_newer_term_changes_the_leader() {
     let mut topology = nine_node_topology();
     let epoch = |outcome| match outcome {
-        Outcome::Applied { epoch } => Some(epoch.0),
+        ChangeOutcome::Applied { epoch } => Some(epoch.0),
         _ => None,
     };
     assert_eq!(epoch(topology.apply(lead(1, 4, 2))), Some(4));
-    assert_eq!(topology.apply(lead(1, 4, 2)), Outcome::Unchanged);
-    assert_eq!(topology.apply(lead(1, 1, 1)), Outcome::Unchanged);
+    assert_eq!(topology.apply(lead(1, 4, 2)), ChangeOutcome::Unchanged);
+    assert_eq!(topology.apply(lead(1, 1, 1)), ChangeOutcome::Unchanged);
     assert_eq!(
-        told(&topology.apply(lead(1, 1, 2))),
+        describe(&topology.apply(lead(1, 1, 2))),
         format!("node {} is already the leader of shard {} in term 2", node(4), shard(1))
     );
     assert_eq!(epoch(topology.apply(lead(1, 4, 3))), Some(4), "nothing a client could see");
@@ -89,7 +89,7 @@ fn only_a_newer_term_changes_the_leader() {
     let led = topology.shard(shard(1)).expect("the shard exists");
     assert_eq!((led.leader, led.term, led.config_epoch), (Some(node(7)), Term(4), Epoch(5)));
     assert_eq!(
-        told(&topology.apply(lead(1, 2, 9))),
+        describe(&topology.apply(lead(1, 2, 9))),
         format!("node {} is not a member of shard {}", node(2), shard(1))
     );
     topology.apply(Change::RemoveNode { node: node(7) });
@@ -98,7 +98,7 @@ fn only_a_newer_term_changes_the_leader() {
 }
 
 #[test]
-fn nodes_and_shards_come_move_and_go() {
+fn nodes_and_shards_are_added_updated_and_removed() {
     let mut topology = nine_node_topology();
     topology.apply(lead(1, 1, 1));
     let new = |number, home| Node::new(node(number), shard(home), address("10.0.0.9", 7050));
@@ -126,8 +126,8 @@ fn nodes_and_shards_come_move_and_go() {
     ];
     for (change, expected) in refused {
         let before = topology.clone();
-        let said = told(&topology.apply(change));
-        assert!(said.starts_with(&expected), "{said}");
+        let message = describe(&topology.apply(change));
+        assert!(message.starts_with(&expected), "{message}");
         assert_eq!(topology, before);
     }
     let accepted = [
@@ -142,29 +142,29 @@ fn nodes_and_shards_come_move_and_go() {
         Change::RemoveNode { node: node(61) },
     ];
     for change in accepted {
-        assert!(matches!(topology.apply(change.clone()), Outcome::Applied { .. }), "{change:?}");
+        assert!(matches!(topology.apply(change.clone()), ChangeOutcome::Applied { .. }), "{change:?}");
     }
     assert!(!topology.voters().is_empty(), "others were chosen");
     assert_eq!(topology.shard(shard(4)), None, "the shard is removed with its last node");
     let leave = Change::RemoveNode { node: node(50) };
-    assert_eq!(topology.apply(leave), Outcome::Unchanged);
+    assert_eq!(topology.apply(leave), ChangeOutcome::Unchanged);
     assert!(topology.was_removed(node(50).raft_id()) && !topology.was_removed(node(1).raft_id()));
     let back = topology.apply(Change::AddNode(new(50, 1)));
-    assert!(told(&back).contains("was permanently removed from the cluster"));
+    assert!(describe(&back).contains("was permanently removed from the cluster"));
 }
 
 #[test]
-fn the_last_member_of_an_owner_stays() {
+fn last_member_of_shard_with_slots_cannot_be_removed() {
     let mut topology = nine_node_topology();
     for number in [1, 4] {
         topology.apply(Change::RemoveNode { node: node(number) });
     }
     let leave = Change::RemoveNode { node: node(7) };
-    let said = told(&topology.apply(leave.clone()));
+    let message = describe(&topology.apply(leave.clone()));
     let expected = format!("node {} is the last member of shard {}, which owns", node(7), shard(1));
-    assert!(said.starts_with(&expected), "{said}");
+    assert!(message.starts_with(&expected), "{message}");
     topology.apply(Change::ReleaseSlots { shard: shard(1), slots: vec![range(0, 5460)] });
-    assert!(matches!(topology.apply(leave), Outcome::Applied { .. }));
+    assert!(matches!(topology.apply(leave), ChangeOutcome::Applied { .. }));
     assert_eq!(topology.shards().len(), 2);
     assert_eq!(topology.slots_of(shard(3)), [range(10923, 16383)], "the others keep theirs");
     assert_eq!(topology.assigned_slot_count(), 16384 - 5461);
@@ -173,27 +173,27 @@ fn the_last_member_of_an_owner_stays() {
     }
     topology.apply(Change::ReleaseSlots { shard: shard(2), slots: vec![range(5461, 10922)] });
     topology.apply(Change::RemoveNode { node: node(8) });
-    let last = told(&topology.apply(Change::RemoveNode { node: node(9) }));
+    let last = describe(&topology.apply(Change::RemoveNode { node: node(9) }));
     assert_eq!(last, format!("node {} is the only node in the cluster", node(9)));
 }
 
 #[test]
-fn slots_are_given_only_when_free() {
+fn only_unowned_slots_can_be_assigned() {
     let mut topology = nine_node_topology();
     let assign = |number, slots: &[SlotRange]| Change::AssignSlots {
         shard: shard(number),
         slots: slots.into(),
     };
-    assert_eq!(told(&topology.apply(assign(2, &[]))), "no slots specified");
+    assert_eq!(describe(&topology.apply(assign(2, &[]))), "no slots specified");
     let all_twice = [SlotRange::ALL, SlotRange::ALL];
-    assert_eq!(told(&topology.apply(assign(2, &all_twice))), "a slot is specified more than once");
+    assert_eq!(describe(&topology.apply(assign(2, &all_twice))), "a slot is specified more than once");
     let taken = format!("slot 5 is owned by shard {}", shard(1));
-    assert_eq!(told(&topology.apply(assign(2, &[range(5, 6)]))), taken);
-    assert_eq!(topology.apply(assign(1, &[range(5, 6)])), Outcome::Unchanged);
+    assert_eq!(describe(&topology.apply(assign(2, &[range(5, 6)]))), taken);
+    assert_eq!(topology.apply(assign(1, &[range(5, 6)])), ChangeOutcome::Unchanged);
     let release =
         |number| Change::ReleaseSlots { shard: shard(number), slots: [range(5, 6)].into() };
     let foreign = format!("slot 5 is not owned by shard {}", shard(2));
-    assert_eq!(told(&topology.apply(release(2))), foreign);
+    assert_eq!(describe(&topology.apply(release(2))), foreign);
     topology.apply(release(1));
     assert_eq!((owner(&topology, 5), owner(&topology, 7)), (None, Some(shard(1))));
     topology.apply(assign(2, &[range(5, 6)]));
@@ -203,13 +203,13 @@ fn slots_are_given_only_when_free() {
 }
 
 #[test]
-fn a_migration_moves_its_slots_in_one_step() {
+fn migration_transfers_ownership_atomically() {
     let mut topology = nine_node_topology();
     let slots = [range(100, 199), range(50, 50), range(200, 299)];
     topology.apply(start(1, &slots, 1, 2));
     let moving = topology.migrations()[0].slots.clone();
     assert_eq!(moving, [range(50, 50), range(100, 299)], "sorted and merged");
-    assert_eq!(topology.apply(start(1, &slots, 1, 2)), Outcome::Unchanged, "a retry");
+    assert_eq!(topology.apply(start(1, &slots, 1, 2)), ChangeOutcome::Unchanged, "a retry");
     let script = [
         (advance(1, moved(1)), "is in attempt 0"),
         (advance(1, begin(1)), "Applied"),
@@ -231,12 +231,12 @@ fn a_migration_moves_its_slots_in_one_step() {
     ];
     for (change, expected) in script {
         let was_moved = owner(&topology, 100) == Some(shard(2));
-        let said = told(&topology.apply(change.clone()));
-        assert!(said.contains(expected), "{change:?}: {said}");
+        let message = describe(&topology.apply(change.clone()));
+        assert!(message.contains(expected), "{change:?}: {message}");
         let is_moved = owner(&topology, 100) == Some(shard(2));
         assert_eq!(
             is_moved != was_moved,
-            change == advance(1, moved(2)) && said.contains("Applied")
+            change == advance(1, moved(2)) && message.contains("Applied")
         );
     }
     assert_eq!(topology.slots_of(shard(2)), [range(50, 50), range(100, 299), range(5461, 10922)]);
@@ -245,7 +245,7 @@ fn a_migration_moves_its_slots_in_one_step() {
 }
 
 #[test]
-fn a_cancelled_migration_leaves_everything_where_it_was() {
+fn cancelled_migration_keeps_ownership() {
     for attempts in 0..3 {
         let mut topology = nine_node_topology();
         topology.apply(start(1, &[range(0, 9)], 1, 2));
@@ -254,7 +254,7 @@ fn a_cancelled_migration_leaves_everything_where_it_was() {
         });
         topology.apply(advance(1, cancel()));
         let refused = topology.apply(advance(1, moved(attempts)));
-        assert!(told(&refused).contains("is already cancelled"));
+        assert!(describe(&refused).contains("is already cancelled"));
         assert_eq!(owner(&topology, 0), Some(shard(1)));
         assert_eq!(topology.epoch(), Epoch(3));
         assert_eq!(topology.migrations()[0].phase, Phase::Cancelled);
@@ -263,25 +263,25 @@ fn a_cancelled_migration_leaves_everything_where_it_was() {
 
 /// A target without a quorum cannot clean up, and must not block other migrations of the slots.
 #[test]
-fn a_dead_target_does_not_bind_the_slots_of_a_cancelled_migration() {
+fn failed_target_does_not_lock_slots_of_cancelled_migration() {
     let mut topology = nine_node_topology();
     let elsewhere = start(2, &[range(9, 9)], 1, 3);
     topology.apply(start(1, &[range(0, 9)], 1, 2));
     topology.apply(advance(1, cancel()));
-    assert!(told(&topology.apply(elsewhere.clone())).contains("slot 9 is part of migration"));
+    assert!(describe(&topology.apply(elsewhere.clone())).contains("slot 9 is part of migration"));
     topology.apply(settle(1, Side::Source));
-    assert!(told(&topology.apply(elsewhere)).contains("Applied"));
+    assert!(describe(&topology.apply(elsewhere)).contains("Applied"));
     assert_eq!(topology.migrations().len(), 2);
     assert_eq!(Topology::restore(&topology.snapshot()), Ok(topology));
 }
 
 #[test]
-fn migrations_begin_together_or_not_at_all() {
+fn migrations_start_atomically() {
     let mut topology = nine_node_topology();
     let before = topology.clone();
     let mut orders = vec![order(1, &[range(0, 9)], 1, 2), order(2, &[range(9, 20)], 1, 3)];
     let refused = topology.apply(Change::StartMigrations { orders: orders.clone(), at_ms: 1 });
-    assert!(told(&refused).contains("slot 9 is part of migration"));
+    assert!(describe(&refused).contains("slot 9 is part of migration"));
     assert_eq!(topology, before);
     orders[1].slots = vec![range(10, 20)];
     topology.apply(Change::StartMigrations { orders, at_ms: 1 });
@@ -289,7 +289,7 @@ fn migrations_begin_together_or_not_at_all() {
 }
 
 #[test]
-fn migrations_that_make_no_sense_are_refused() {
+fn invalid_migrations_are_rejected() {
     let mut topology = nine_node_topology();
     topology.apply(start(1, &[range(0, 9)], 1, 2));
     let table = [
@@ -308,14 +308,14 @@ fn migrations_that_make_no_sense_are_refused() {
     ];
     for (change, expected) in table {
         let before = topology.clone();
-        let said = told(&topology.apply(change.clone()));
-        assert!(said.contains(expected), "{change:?}: {said}");
+        let message = describe(&topology.apply(change.clone()));
+        assert!(message.contains(expected), "{change:?}: {message}");
         assert_eq!(topology, before);
     }
 }
 
 #[test]
-fn only_the_latest_finished_jobs_are_remembered() {
+fn finished_job_history_is_bounded() {
     let mut topology = nine_node_topology();
     for number in 0..=FINISHED_JOBS_MAX as u8 {
         topology.apply(start(number, &[range(0, 0)], 1, 2));
@@ -328,73 +328,73 @@ fn only_the_latest_finished_jobs_are_remembered() {
 }
 
 #[test]
-fn functions_are_those_of_who_came_first() {
+fn set_functions_is_compare_and_swap() {
     let mut topology = nine_node_topology();
     let set = |version, origin, text: &str| {
-        let libraries = vec![Text(text.as_bytes().into())];
+        let libraries = vec![ByteString(text.as_bytes().into())];
         Change::SetFunctions(Functions { version, origin: shard(origin), libraries })
     };
     let follow = |number, version| Change::FollowFunctions { shard: shard(number), version };
-    assert_eq!(told(&topology.apply(set(2, 1, "a"))), "function version conflict: the current version is 0");
-    assert_eq!(told(&topology.apply(follow(1, 1))), "function version conflict: the current version is 0");
-    assert!(told(&topology.apply(set(1, 9, "a"))).contains("unknown shard"));
-    assert_eq!(topology.apply(set(1, 1, "a")), Outcome::Applied { epoch: Epoch(3) });
+    assert_eq!(describe(&topology.apply(set(2, 1, "a"))), "function version conflict: the current version is 0");
+    assert_eq!(describe(&topology.apply(follow(1, 1))), "function version conflict: the current version is 0");
+    assert!(describe(&topology.apply(set(1, 9, "a"))).contains("unknown shard"));
+    assert_eq!(topology.apply(set(1, 1, "a")), ChangeOutcome::Applied { epoch: Epoch(3) });
     // An identical retry succeeds; any other change with the same version conflicts.
-    assert_eq!(topology.apply(set(1, 1, "a")), Outcome::Unchanged);
-    assert_eq!(told(&topology.apply(set(1, 2, "a"))), "function version conflict: the current version is 1");
-    assert_eq!(told(&topology.apply(set(1, 1, "b"))), "function version conflict: the current version is 1");
-    assert_eq!(topology.apply(follow(2, 1)), Outcome::Applied { epoch: Epoch(3) });
-    assert_eq!(topology.apply(follow(2, 1)), Outcome::Unchanged);
-    assert_eq!(topology.apply(set(2, 2, "b")), Outcome::Applied { epoch: Epoch(3) });
-    assert_eq!(topology.apply(follow(2, 1)), Outcome::Unchanged);
+    assert_eq!(topology.apply(set(1, 1, "a")), ChangeOutcome::Unchanged);
+    assert_eq!(describe(&topology.apply(set(1, 2, "a"))), "function version conflict: the current version is 1");
+    assert_eq!(describe(&topology.apply(set(1, 1, "b"))), "function version conflict: the current version is 1");
+    assert_eq!(topology.apply(follow(2, 1)), ChangeOutcome::Applied { epoch: Epoch(3) });
+    assert_eq!(topology.apply(follow(2, 1)), ChangeOutcome::Unchanged);
+    assert_eq!(topology.apply(set(2, 2, "b")), ChangeOutcome::Applied { epoch: Epoch(3) });
+    assert_eq!(topology.apply(follow(2, 1)), ChangeOutcome::Unchanged);
     let versions: Vec<u64> = topology.shards().iter().map(|shard| shard.function_version).collect();
     assert_eq!((topology.function_version(), versions), (2, vec![0, 1, 0]));
 }
 
 fn users(version: u64, set: &[(&str, &str)], removed: &[&str]) -> Change {
-    let text = |text: &str| Text(text.into());
+    let text = |text: &str| ByteString(text.into());
     let set = set.iter().map(|(name, rules)| (text(name), text(rules))).collect();
     let removed = removed.iter().map(|name| text(name)).collect();
     Change::SetUsers(UserChange { version, set, removed })
 }
 
 #[test]
-fn users_are_those_of_who_came_first() {
+fn set_users_is_compare_and_swap() {
     let mut topology = nine_node_topology();
     assert_eq!(
-        told(&topology.apply(users(2, &[("al", "on")], &[]))),
+        describe(&topology.apply(users(2, &[("al", "on")], &[]))),
         "ACL version conflict: the current version is 0"
     );
     assert_eq!(
         topology.apply(users(1, &[("al", "on")], &[])),
-        Outcome::Applied { epoch: Epoch(3) }
+        ChangeOutcome::Applied { epoch: Epoch(3) }
     );
     // An identical retry succeeds; any other change with the same version conflicts.
-    assert_eq!(topology.apply(users(1, &[("al", "on")], &[])), Outcome::Unchanged);
+    assert_eq!(topology.apply(users(1, &[("al", "on")], &[])), ChangeOutcome::Unchanged);
     assert_eq!(
-        told(&topology.apply(users(1, &[("al", "off")], &[]))),
+        describe(&topology.apply(users(1, &[("al", "off")], &[]))),
         "ACL version conflict: the current version is 1"
     );
     topology.apply(users(2, &[("bo", "on")], &["al", "cy"]));
     let known = topology.users().expect("there are some");
-    assert_eq!(known.rules, [(Text(b"bo".into()), Text(b"on".into()))].into());
-    assert_eq!(known.removed, [Text(b"al".into()), Text(b"cy".into())]);
+    assert_eq!(known.rules, [(ByteString(b"bo".into()), ByteString(b"on".into()))].into());
+    assert_eq!(known.removed, [ByteString(b"al".into()), ByteString(b"cy".into())]);
     topology.apply(users(3, &[("al", "on")], &[]));
-    assert_eq!(topology.users().expect("there are some").removed, [Text(b"cy".into())]);
+    assert_eq!(topology.users().expect("there are some").removed, [ByteString(b"cy".into())]);
 }
 
 #[test]
-fn there_are_no_more_users_than_a_snapshot_can_hold() {
+fn user_size_and_tombstones_are_bounded() {
     let mut topology = nine_node_topology();
     let half = "x".repeat(USERS_BYTES_MAX / 2);
     topology.apply(users(1, &[("al", &half)], &[]));
     let before = topology.clone();
-    assert!(told(&topology.apply(users(2, &[("bo", &half)], &[]))).contains("exceed the limit"));
+    assert!(describe(&topology.apply(users(2, &[("bo", &half)], &[]))).contains("exceed the limit"));
     assert_eq!(topology, before);
     let names: Vec<String> = (0..=REMOVED_USERS_MAX).map(|number| format!("{number}")).collect();
     topology.apply(users(2, &[], &names.iter().map(String::as_str).collect::<Vec<_>>()));
     let removed = &topology.users().expect("there are some").removed;
-    assert_eq!((removed.len(), &removed[0]), (REMOVED_USERS_MAX, &Text(b"1".into())));
+    assert_eq!((removed.len(), &removed[0]), (REMOVED_USERS_MAX, &ByteString(b"1".into())));
 }
 
 /// Generates changes over a small set of IDs, so that many of them are valid.
@@ -433,14 +433,14 @@ pub(super) fn any_change() -> impl Strategy<Value = Change> {
         (shards(), slots()).prop_map(|(shard, slots)| Change::ReleaseSlots { shard, slots }),
         prop::collection::vec(nodes(), 0..4).prop_map(|voters| Change::SetVoters { voters }),
         prop::collection::vec((jobs(), slots(), shards(), shards()), 0..3).prop_map(|orders| {
-            let order = |(id, slots, from, to)| Order { id, slots, from, to };
+            let order = |(id, slots, from, to)| MigrationSpec { id, slots, from, to };
             Change::StartMigrations { orders: orders.into_iter().map(order).collect(), at_ms: 1 }
         }),
         (jobs(), steps).prop_map(|(id, step)| Change::AdvanceMigration { id, step, at_ms: 2 }),
         (jobs(), sides).prop_map(|(id, side)| Change::SettleMigration { id, side }),
         (shards(), 0_u64..4, prop::collection::vec(any::<u8>(), 0..3)).prop_map(
             |(origin, version, source)| {
-                let libraries = vec![Text(source)];
+                let libraries = vec![ByteString(source)];
                 Change::SetFunctions(Functions { version, origin, libraries })
             }
         ),
@@ -459,7 +459,7 @@ proptest! {
     /// are monotonic, config epochs are unique, a replica restored from a snapshot converges, and
     /// [`Topology::restore`] accepts the result.
     #[test]
-    fn any_history_is_followed_alike_by_all(
+    fn any_history_preserves_invariants(
         changes in prop::collection::vec(any_change(), 0..60),
         joins_at in 0_usize..60,
     ) {
@@ -474,7 +474,7 @@ proptest! {
             if let Some(late) = &mut late {
                 prop_assert_eq!(late.apply(change), outcome.clone());
             }
-            if let Outcome::Applied { epoch } = outcome {
+            if let ChangeOutcome::Applied { epoch } = outcome {
                 prop_assert!(epoch == topology.epoch() && before != topology);
             } else {
                 prop_assert_eq!(&before, &topology);

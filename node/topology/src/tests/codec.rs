@@ -9,8 +9,8 @@ use proptest::prelude::*;
 use super::apply::any_change;
 use super::{job, nine_node_topology, nine_nodes, node, range, shard};
 use crate::codec::{CHANGE_BYTES_MAX, FORMAT_VERSION};
-use crate::migration::Order;
-use crate::{Change, DecodeError, Functions, Secret, Term, Text, Topology, UserChange};
+use crate::migration::MigrationSpec;
+use crate::{Change, DecodeError, Functions, Secret, Term, ByteString, Topology, UserChange};
 
 fn versioned(json: &str) -> Vec<u8> {
     let mut bytes = vec![1];
@@ -20,7 +20,7 @@ fn versioned(json: &str) -> Vec<u8> {
 
 /// Pins the on-disk format, which must stay readable.
 #[test]
-fn a_change_is_a_version_and_json() {
+fn change_encodes_as_version_byte_and_json() {
     let change = Change::SetLeader { shard: shard(1), node: node(2), term: Term(3) };
     let json =
         format!(r#"{{"set_leader":{{"shard":"{}","node":"{}","term":3}}}}"#, shard(1), node(2));
@@ -32,16 +32,16 @@ fn a_change_is_a_version_and_json() {
 
 /// The previous release can read the output until a new feature is used.
 #[test]
-fn only_what_is_new_is_written_in_the_newest_format() {
+fn encoder_uses_oldest_sufficient_format() {
     let mut topology = nine_node_topology();
     assert_eq!(topology.snapshot()[0], 1);
     let (from, to, slots) = (shard(1), shard(2), vec![range(0, 0)]);
-    let orders = vec![Order { id: job(1), slots, from, to }];
+    let orders = vec![MigrationSpec { id: job(1), slots, from, to }];
     let start = Change::StartMigrations { orders, at_ms: 1 };
     assert_eq!(start.encode()[0], 2);
     topology.apply(start);
     assert_eq!(topology.snapshot()[0], 2);
-    let set = vec![(Text(b"al".into()), Text(b"on >\xff".into()))];
+    let set = vec![(ByteString(b"al".into()), ByteString(b"on >\xff".into()))];
     let users = Change::SetUsers(UserChange { version: 1, set, removed: vec![] });
     let bytes = users.encode();
     assert_eq!((bytes[0], Change::decode(&bytes)), (3, Ok(users.clone())));
@@ -53,10 +53,10 @@ fn only_what_is_new_is_written_in_the_newest_format() {
 }
 
 #[test]
-fn a_library_can_be_read_and_may_be_any_bytes() {
+fn library_encoding_is_readable_and_binary_safe() {
     let all: Vec<u8> = (0..=255).collect();
     for text in [&b"#!lua name=a\n"[..], &all] {
-        let libraries = vec![Text(text.into())];
+        let libraries = vec![ByteString(text.into())];
         let functions = Functions { version: 7, origin: shard(1), libraries };
         let change = Change::SetFunctions(functions);
         assert_eq!(Change::decode(&change.encode()), Ok(change));
@@ -71,7 +71,7 @@ fn a_library_can_be_read_and_may_be_any_bytes() {
 }
 
 #[test]
-fn the_secret_stays_out_of_the_log() {
+fn secret_is_not_written_to_log() {
     let mut plan = nine_nodes();
     plan.secret = Some(Secret("c0ffee".into()));
     let bytes = Change::form(&plan).encode();
@@ -79,7 +79,7 @@ fn the_secret_stays_out_of_the_log() {
 }
 
 #[test]
-fn bytes_of_another_kind_are_refused() {
+fn malformed_input_is_rejected() {
     assert_eq!(Change::decode(&[]), Err(DecodeError::Empty));
     assert_eq!(Change::decode(&[9, b'{']), Err(DecodeError::Version(9)));
     let long = vec![FORMAT_VERSION; CHANGE_BYTES_MAX + 1];
@@ -90,7 +90,7 @@ fn bytes_of_another_kind_are_refused() {
 }
 
 #[test]
-fn a_snapshot_that_contradicts_itself_is_refused() {
+fn inconsistent_snapshot_is_rejected() {
     let bytes = nine_node_topology().snapshot();
     let json = String::from_utf8(bytes[1..].to_vec()).expect("JSON is text");
     let (n1, s1, s2) = (node(1).to_string(), shard(1).to_string(), shard(2).to_string());
@@ -130,28 +130,28 @@ fn a_snapshot_that_contradicts_itself_is_refused() {
         ("[[5461,10922],1]".into(), "[[5460,10922],1]".into(), "a slot has two owners"),
     ];
     for (good, bad, expected) in table {
-        let spoilt = json.replacen(&good, &bad, 1);
-        assert_ne!(spoilt, json, "{good} is not in {json}");
-        let refused = Topology::restore(&versioned(&spoilt));
+        let corrupted = json.replacen(&good, &bad, 1);
+        assert_ne!(corrupted, json, "{good} is not in {json}");
+        let refused = Topology::restore(&versioned(&corrupted));
         assert_eq!(refused, Err(DecodeError::Inconsistent(expected)));
     }
 }
 
 #[test]
-fn the_unformed_record_is_one_too() {
+fn unformed_topology_round_trips() {
     let unformed = Topology::unformed();
     assert_eq!(Topology::restore(&unformed.snapshot()), Ok(unformed));
 }
 
 proptest! {
     #[test]
-    fn changes_are_read_back(change in any_change()) {
+    fn changes_round_trip(change in any_change()) {
         prop_assert_eq!(Change::decode(&change.encode()), Ok(change));
     }
 
     /// Random input is rejected without a panic.
     #[test]
-    fn junk_never_panics(junk in prop::collection::vec(any::<u8>(), 0..200)) {
+    fn random_input_never_panics(junk in prop::collection::vec(any::<u8>(), 0..200)) {
         let _ = Change::decode(&junk);
         let _ = Topology::restore(&junk);
         let text = versioned(&String::from_utf8_lossy(&junk));
@@ -159,10 +159,10 @@ proptest! {
     }
 
     #[test]
-    fn damage_never_panics(change in any_change(), place: prop::sample::Index, byte: u8) {
+    fn corrupted_change_never_panics(change in any_change(), index: prop::sample::Index, byte: u8) {
         let mut bytes = change.encode();
-        let place = place.index(bytes.len());
-        bytes[place] = byte;
+        let index = index.index(bytes.len());
+        bytes[index] = byte;
         if let Ok(change) = Change::decode(&bytes) {
             let mut topology = nine_node_topology();
             topology.apply(change);
@@ -171,10 +171,10 @@ proptest! {
     }
 
     #[test]
-    fn damaged_snapshots_never_panic(place: prop::sample::Index, byte: u8) {
+    fn corrupted_snapshot_never_panics(index: prop::sample::Index, byte: u8) {
         let mut bytes = nine_node_topology().snapshot();
-        let place = place.index(bytes.len());
-        bytes[place] = byte;
+        let index = index.index(bytes.len());
+        bytes[index] = byte;
         if let Ok(topology) = Topology::restore(&bytes) {
             prop_assert_eq!(Topology::restore(&topology.snapshot()), Ok(topology));
         }

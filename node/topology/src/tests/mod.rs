@@ -5,13 +5,13 @@ mod codec;
 mod plan;
 mod planner;
 mod routing;
-mod spread;
+mod leader_balance;
 
 use alloc::format;
 use alloc::vec::Vec;
 
 use crate::{
-    Address, Change, ClusterId, JobId, NodeId, Outcome, Plan, PlanOptions, ShardId, SlotRange,
+    Address, Change, ClusterId, JobId, NodeId, ChangeOutcome, Plan, PlanOptions, ShardId, SlotRange,
     Topology,
 };
 
@@ -63,14 +63,14 @@ fn nine_nodes() -> Plan {
 fn nine_node_topology() -> Topology {
     let mut topology = Topology::unformed();
     let outcome = topology.apply(Change::form(&nine_nodes()));
-    assert!(matches!(outcome, Outcome::Applied { .. }), "{outcome:?}");
+    assert!(matches!(outcome, ChangeOutcome::Applied { .. }), "{outcome:?}");
     topology
 }
 
 /// Returns the error message of a rejected change, or the debug form of any other outcome.
-fn told(outcome: &Outcome) -> alloc::string::String {
+fn describe(outcome: &ChangeOutcome) -> alloc::string::String {
     match outcome {
-        Outcome::Refused(refusal) => format!("{refusal}"),
+        ChangeOutcome::Rejected(refusal) => format!("{refusal}"),
         other => format!("{other:?}"),
     }
 }

@@ -7,10 +7,10 @@ use alloc::{format, vec};
 use super::{address, nine_nodes, node, range, shard};
 use crate::{ClusterId, Plan, PlanError, PlanKey, PlanWarning, Secret};
 
-fn refused(spoil: impl FnOnce(&mut Plan)) -> String {
+fn validation_error(corrupt: impl FnOnce(&mut Plan)) -> String {
     let mut plan = nine_nodes();
     assert_eq!(plan.validate(), Ok(all_on_one_host()));
-    spoil(&mut plan);
+    corrupt(&mut plan);
     plan.validate().expect_err("the plan is invalid").to_string()
 }
 
@@ -21,96 +21,96 @@ fn all_on_one_host() -> Vec<PlanWarning> {
 }
 
 #[test]
-fn every_spoilt_plan_is_refused_for_its_reason() {
+fn validate_reports_each_violation() {
     let n = |number| node(number).to_string();
     let s = |number| shard(number).to_string();
     let cases = [
-        (refused(|plan| plan.nodes.clear()), "the plan has no nodes".into()),
-        (refused(|plan| plan.shards.clear()), "the plan has no shards".into()),
+        (validation_error(|plan| plan.nodes.clear()), "the plan has no nodes".into()),
+        (validation_error(|plan| plan.shards.clear()), "the plan has no shards".into()),
         (
-            refused(|plan| plan.shards = vec![plan.shards[0].clone(); 70_000]),
+            validation_error(|plan| plan.shards = vec![plan.shards[0].clone(); 70_000]),
             "70000 shards are too many for 16384 slots".into(),
         ),
         (
-            refused(|plan| plan.nodes.push(plan.nodes[0].clone())),
+            validation_error(|plan| plan.nodes.push(plan.nodes[0].clone())),
             format!("node {} is listed twice", n(1)),
         ),
         (
-            refused(|plan| plan.nodes[1].host = "a b".into()),
+            validation_error(|plan| plan.nodes[1].host = "a b".into()),
             format!(
                 "node {}: a host must be at most 255 visible ASCII characters, excluding ',' \
                  and '@'",
                 n(2)
             ),
         ),
-        (refused(|plan| plan.nodes[1].host.clear()), format!("node {}: the host is empty", n(2))),
+        (validation_error(|plan| plan.nodes[1].host.clear()), format!("node {}: the host is empty", n(2))),
         (
-            refused(|plan| plan.nodes[1].port = plan.nodes[0].bus_port),
+            validation_error(|plan| plan.nodes[1].port = plan.nodes[0].bus_port),
             format!("nodes {} and {} both have the address 10.0.0.1:17001", n(1), n(2)),
         ),
-        (refused(|plan| plan.shards[1].id = shard(1)), format!("shard {} is listed twice", s(1))),
-        (refused(|plan| plan.shards[1].members.clear()), format!("shard {} has no members", s(2))),
+        (validation_error(|plan| plan.shards[1].id = shard(1)), format!("shard {} is listed twice", s(1))),
+        (validation_error(|plan| plan.shards[1].members.clear()), format!("shard {} has no members", s(2))),
         (
-            refused(|plan| plan.shards[1].members = [node(2); 6].into()),
+            validation_error(|plan| plan.shards[1].members = [node(2); 6].into()),
             format!("shard {} has 6 members; the maximum is 5", s(2)),
         ),
         (
-            refused(|plan| plan.shards[1].members.push(node(200))),
+            validation_error(|plan| plan.shards[1].members.push(node(200))),
             format!("shard {} has the member {}, which is not a node of the plan", s(2), n(200)),
         ),
         (
-            refused(|plan| plan.shards[1].members.push(node(1))),
+            validation_error(|plan| plan.shards[1].members.push(node(1))),
             format!("shard {} has the member {}, which belongs to another shard", s(2), n(1)),
         ),
         (
-            refused(|plan| plan.shards[1].members.push(node(2))),
+            validation_error(|plan| plan.shards[1].members.push(node(2))),
             format!("shard {} lists its member {} twice", s(2), n(2)),
         ),
         (
-            refused(|plan| plan.shards[1].members.retain(|member| *member != node(5))),
+            validation_error(|plan| plan.shards[1].members.retain(|member| *member != node(5))),
             format!("node {} is not a member of the shard that it names", n(5)),
         ),
         (
-            refused(|plan| plan.shards[1].slots.push(range(7, 7))),
+            validation_error(|plan| plan.shards[1].slots.push(range(7, 7))),
             format!("slot 7 is assigned to both shard {} and shard {}", s(1), s(2)),
         ),
         (
-            refused(|plan| plan.shards[1].slots[0] = range(5461, 10000)),
+            validation_error(|plan| plan.shards[1].slots[0] = range(5461, 10000)),
             "922 slots are not assigned to any shard, starting with slot 10001".into(),
         ),
         (
-            refused(|plan| plan.topology_voters.clear()),
+            validation_error(|plan| plan.topology_voters.clear()),
             "the topology group needs 1 to 5 voters, not 0".into(),
         ),
         (
-            refused(|plan| plan.topology_voters.push(node(9))),
+            validation_error(|plan| plan.topology_voters.push(node(9))),
             "the topology group needs 1 to 5 voters, not 6".into(),
         ),
         (
-            refused(|plan| plan.topology_voters[1] = node(200)),
+            validation_error(|plan| plan.topology_voters[1] = node(200)),
             format!("the topology voter {} is not a node of the plan", n(200)),
         ),
         (
-            refused(|plan| plan.topology_voters[1] = node(1)),
+            validation_error(|plan| plan.topology_voters[1] = node(1)),
             format!("the topology voter {} is listed twice", n(1)),
         ),
         (
-            refused(|plan| plan.topology_voters = vec![node(2)]),
+            validation_error(|plan| plan.topology_voters = vec![node(2)]),
             format!("the first node, {}, bootstraps the topology group and must be a voter", n(1)),
         ),
     ];
-    for (told, expected) in cases {
-        assert_eq!(told, expected);
+    for (message, expected) in cases {
+        assert_eq!(message, expected);
     }
 }
 
 #[test]
-fn nodes_that_raft_could_not_tell_apart_are_refused() {
+fn colliding_raft_ids_are_rejected() {
     let mut plan = nine_nodes();
     let mut bytes = *node(1).as_bytes();
     bytes[19] = 1;
     plan.nodes[1].id = crate::NodeId::new(bytes);
-    assert_eq!(plan.validate(), Err(PlanError::SameRaftId(node(1), plan.nodes[1].id)));
+    assert_eq!(plan.validate(), Err(PlanError::RaftIdCollision(node(1), plan.nodes[1].id)));
 }
 
 #[test]
@@ -127,17 +127,17 @@ fn a_shard_of_two_is_accepted_with_a_warning() {
 }
 
 #[test]
-fn a_node_alone_need_not_know_its_host() {
+fn single_node_plan_allows_empty_host() {
     let cluster = ClusterId::new([1; 20]);
-    let plan = Plan::alone(cluster, node(1), shard(1), address("", 6379));
+    let plan = Plan::single_node(cluster, node(1), shard(1), address("", 6379));
     assert_eq!(plan.expect("an empty host is fine here").validate(), Ok(vec![]));
     let no_port = crate::Address { port: 0, ..address("", 6379) };
-    assert!(Plan::alone(cluster, node(1), shard(1), no_port).is_err());
+    assert!(Plan::single_node(cluster, node(1), shard(1), no_port).is_err());
 }
 
 #[test]
-fn plans_are_read_and_written_as_the_tools_send_them() {
-    let plan = Plan::alone(ClusterId::new([0xab; 20]), node(1), shard(2), address("h", 7000));
+fn plan_round_trips_through_json() {
+    let plan = Plan::single_node(ClusterId::new([0xab; 20]), node(1), shard(2), address("h", 7000));
     let mut plan = plan.expect("a good address");
     plan.secret = Some(Secret("c0ffee".into()));
     let (ab, n, s) = ("ab".repeat(20), node(1), shard(2));
@@ -158,7 +158,7 @@ fn plans_are_read_and_written_as_the_tools_send_them() {
 }
 
 #[test]
-fn an_invitation_is_the_cluster_as_it_is_for_one_node() {
+fn invitation_describes_current_cluster() {
     let mut topology = super::nine_node_topology();
     let lead = |number, leader| crate::Change::SetLeader {
         shard: shard(number),
@@ -186,8 +186,8 @@ fn an_invitation_is_the_cluster_as_it_is_for_one_node() {
     assert!(!founds(&topology, 60), "an existing shard is not bootstrapped again");
 
     let mut plan = invite(&topology, 60).expect("it is recorded");
-    let mut refused = |spoil: fn(&mut crate::Guest)| {
-        plan.guest.as_mut().map(spoil);
+    let mut refused = |corrupt: fn(&mut crate::Invitee)| {
+        plan.guest.as_mut().map(corrupt);
         plan.validate().expect_err("the invitation is invalid").to_string()
     };
     let odd = refused(|guest| guest.hash_seed = Secret("abc".into()));
@@ -196,17 +196,17 @@ fn an_invitation_is_the_cluster_as_it_is_for_one_node() {
 }
 
 #[test]
-fn a_sealed_plan_is_for_one_node() {
+fn only_recipient_can_open_sealed_plan() {
     let plan = nine_nodes();
     let [mine, other] = [1, 2].map(|number| PlanKey::new([number; 32]));
     let sealed = plan.sealed(&mine.public(), [3; 32]).expect("it is a key");
     assert_eq!(mine.read(sealed.as_bytes()), Ok(plan.clone()));
     assert_eq!(mine.read(plan.to_json().as_bytes()), Ok(plan.clone()), "plain JSON is accepted too");
-    assert_eq!(other.read(sealed.as_bytes()), Err(PlanError::Sealed));
+    assert_eq!(other.read(sealed.as_bytes()), Err(PlanError::DecryptionFailed));
     let mut damaged = sealed.into_bytes();
     damaged[60] ^= 1;
     for text in [&damaged[..], b"", b"AAAA", b"no base64!"] {
-        assert_eq!(mine.read(text), Err(PlanError::Sealed));
+        assert_eq!(mine.read(text), Err(PlanError::DecryptionFailed));
     }
     for key in ["", "AAAA", "no base64!"] {
         assert_eq!(plan.sealed(key, [3; 32]), None);

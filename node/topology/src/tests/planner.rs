@@ -18,7 +18,7 @@ fn members(plan: &Plan) -> Vec<Vec<NodeId>> {
 }
 
 #[test]
-fn slots_are_split_as_redis_cli_splits_them() {
+fn slots_are_split_like_redis_cli() {
     let shown = |count| even_slots(count).iter().map(ToString::to_string).collect::<Vec<_>>();
     assert_eq!(shown(1), ["0-16383"]);
     assert_eq!(shown(3), ["0-5460", "5461-10922", "10923-16383"]);
@@ -45,29 +45,29 @@ fn on_three_hosts_each_has_one_member_and_one_leader_per_shard() {
 }
 
 #[test]
-fn nodes_that_do_not_make_whole_shards_are_refused() {
-    let told = |count, replicas| {
+fn node_count_must_form_whole_shards() {
+    let error_for = |count, replicas| {
         plan(&["h"; 16][..count], replicas).expect_err("a bad number").to_string()
     };
-    assert_eq!(told(0, 2), "the plan has no nodes");
-    assert_eq!(told(2, 2), "2 nodes are too few for one shard of 3");
-    assert_eq!(told(10, 2), "10 nodes cannot be split into shards of 3: add 2 or leave out 1");
-    assert_eq!(told(16, 7), "7 replicas are too many: a shard has at most 5 members");
+    assert_eq!(error_for(0, 2), "the plan has no nodes");
+    assert_eq!(error_for(2, 2), "2 nodes are too few for one shard of 3");
+    assert_eq!(error_for(10, 2), "10 nodes cannot be split into shards of 3: add 2 or leave out 1");
+    assert_eq!(error_for(16, 7), "7 replicas are too many: a shard has at most 5 members");
 }
 
 #[test]
-fn doubled_nodes_are_refused() {
-    let mut doubled = nodes(&["h"; 3]);
-    doubled[2].0 = doubled[0].0;
-    let refused = with_options(2, |options| Plan::new(doubled, options));
-    assert_eq!(refused, Err(PlanError::TwiceNode(node(1))));
+fn duplicate_nodes_are_rejected() {
+    let mut duplicated = nodes(&["h"; 3]);
+    duplicated[2].0 = duplicated[0].0;
+    let refused = with_options(2, |options| Plan::new(duplicated, options));
+    assert_eq!(refused, Err(PlanError::DuplicateNode(node(1))));
 }
 
 proptest! {
     /// For any hosts, the plan is valid, no host has more members of a shard than necessary, and
     /// the number of voters is odd.
     #[test]
-    fn members_are_spread_as_well_as_the_hosts_allow(
+    fn members_are_spread_optimally_over_hosts(
         shard_count in 1_usize..20,
         replicas in 0_usize..5,
         hosts in prop::collection::vec(0_u8..8, 100),

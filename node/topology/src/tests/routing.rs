@@ -21,7 +21,7 @@ fn show(route: Route<'_>) -> String {
 }
 
 /// The nine nodes with the leaders 1, 2 and 3.
-fn led() -> Topology {
+fn topology_with_leaders() -> Topology {
     let mut topology = nine_node_topology();
     for number in 1..=3 {
         let (shard, node) = (shard(number), node(number));
@@ -39,12 +39,12 @@ fn decide(
     readonly: bool,
 ) -> String {
     let routing = Routing::new(topology, hints, node(myself), EndpointType::Ip, false);
-    show(routing.decide(slot(number), leads, readonly))
+    show(routing.route(slot(number), leads, readonly))
 }
 
 #[test]
-fn every_kind_of_node_and_connection() {
-    let (topology, none) = (led(), LeaderHints::default());
+fn routes_by_role_and_readonly_mode() {
+    let (topology, none) = (topology_with_leaders(), LeaderHints::default());
     let table = [
         ("leader, own slot", 1, 0, true, false, "local"),
         ("leader, other slot", 1, 12182, true, false, "MOVED 12182 10.0.0.1:7003"),
@@ -60,51 +60,51 @@ fn every_kind_of_node_and_connection() {
 }
 
 #[test]
-fn a_slot_without_an_owner_is_not_served_and_may_close_the_cluster() {
-    let mut topology = led();
+fn unowned_slot_returns_clusterdown() {
+    let mut topology = topology_with_leaders();
     topology.apply(Change::ReleaseSlots { shard: shard(1), slots: [range(7, 7)].into() });
     let none = LeaderHints::default();
     assert_eq!(decide(&topology, &none, 1, 7, true, false), "CLUSTERDOWN Hash slot not served");
     assert_eq!(decide(&topology, &none, 1, 8, true, false), "local");
     let routing = Routing::new(&topology, &none, node(1), EndpointType::Ip, false).down_if(true);
-    assert_eq!(show(routing.decide(slot(8), true, false)), "CLUSTERDOWN The cluster is down");
-    assert_eq!(show(routing.decide(slot(7), true, false)), "CLUSTERDOWN Hash slot not served");
+    assert_eq!(show(routing.route(slot(8), true, false)), "CLUSTERDOWN The cluster is down");
+    assert_eq!(show(routing.route(slot(7), true, false)), "CLUSTERDOWN Hash slot not served");
 }
 
 #[test]
-fn the_newest_account_of_the_leader_counts() {
-    let mut topology = led();
+fn leader_with_highest_term_wins() {
+    let mut topology = topology_with_leaders();
     let mut hints = LeaderHints::default();
     let ask = |topology: &Topology, hints: &LeaderHints| decide(topology, hints, 2, 0, true, false);
-    assert!(hints.note(shard(1), node(4), Term(4)), "the first hint is accepted");
+    assert!(hints.record_leader(shard(1), node(4), Term(4)), "the first hint is accepted");
     assert_eq!(ask(&topology, &hints), "MOVED 0 10.0.0.1:7001", "the record is newer");
-    assert!(hints.note(shard(1), node(4), Term(6)));
+    assert!(hints.record_leader(shard(1), node(4), Term(6)));
     assert_eq!(ask(&topology, &hints), "MOVED 0 10.0.0.1:7004");
-    assert!(!hints.note(shard(1), node(7), Term(5)), "the hint is stale");
-    assert!(hints.lost(shard(1), Term(6)));
+    assert!(!hints.record_leader(shard(1), node(7), Term(5)), "the hint is stale");
+    assert!(hints.record_no_leader(shard(1), Term(6)));
     assert_eq!(ask(&topology, &hints), "unknown");
     topology.apply(Change::SetLeader { shard: shard(1), node: node(7), term: Term(7) });
     assert_eq!(ask(&topology, &hints), "MOVED 0 10.0.0.1:7007");
-    hints.note(shard(1), node(3), Term(8));
+    hints.record_leader(shard(1), node(3), Term(8));
     assert_eq!(ask(&topology, &hints), "unknown", "node 3 is no member");
     topology.apply(Change::AddShard(Node::new(node(90), shard(9), address("10.0.0.2", 7090))));
-    hints.note(shard(9), node(1), Term(1));
+    hints.record_leader(shard(9), node(1), Term(1));
     topology.apply(Change::RemoveNode { node: node(90) });
     hints.retain_known(&topology);
-    assert!(hints.note(shard(9), node(1), Term(0)), "hints for a removed shard are dropped");
+    assert!(hints.record_leader(shard(9), node(1), Term(0)), "hints for a removed shard are dropped");
 }
 
 #[test]
-fn a_peer_recorded_at_my_address_is_not_redirected_to() {
-    let mut topology = led();
+fn peer_at_own_address_is_not_a_redirect_target() {
+    let mut topology = topology_with_leaders();
     topology.apply(Change::SetAddress { node: node(4), address: address("10.0.0.1", 7001) });
     let none = LeaderHints::default();
     assert_eq!(decide(&topology, &none, 4, 0, false, false), "unknown");
 }
 
 #[test]
-fn redirections_name_the_preferred_endpoint() {
-    let mut topology = led();
+fn redirect_uses_preferred_endpoint() {
+    let mut topology = topology_with_leaders();
     let named = crate::Address {
         hostname: Some("h1.example".into()),
         tls_port: 7101,
@@ -120,16 +120,16 @@ fn redirections_name_the_preferred_endpoint() {
     ];
     for (preferred, tls, expected) in table {
         let routing = Routing::new(&topology, &none, node(2), preferred, tls);
-        assert_eq!(show(routing.decide(slot(0), true, false)), expected);
+        assert_eq!(show(routing.route(slot(0), true, false)), expected);
     }
     let routing = Routing::new(&topology, &none, node(1), EndpointType::Hostname, false);
-    assert_eq!(show(routing.decide(slot(12182), true, false)), "MOVED 12182 ?:7003");
+    assert_eq!(show(routing.route(slot(12182), true, false)), "MOVED 12182 ?:7003");
 }
 
 proptest! {
     /// Holds for any combination of recorded leaders and hints.
     #[test]
-    fn nobody_redirects_to_itself(
+    fn node_never_redirects_to_itself(
         recorded in prop::collection::vec((1_u8..=3, 1_u8..=9, 0_u64..9), 0..12),
         heard in prop::collection::vec((1_u8..=3, prop::option::of(1_u8..=9), 0_u64..9), 0..12),
         myself in 1_u8..=9,
@@ -144,12 +144,12 @@ proptest! {
         let mut hints = LeaderHints::default();
         for (number, leader, term) in heard {
             match leader {
-                Some(leader) => hints.note(shard(number), node(leader), Term(term)),
-                None => hints.lost(shard(number), Term(term)),
+                Some(leader) => hints.record_leader(shard(number), node(leader), Term(term)),
+                None => hints.record_no_leader(shard(number), Term(term)),
             };
         }
         let routing = Routing::new(&topology, &hints, node(myself), EndpointType::Ip, false);
-        if let Route::Moved(moved) = routing.decide(slot(number), leads, readonly) {
+        if let Route::Moved(moved) = routing.route(slot(number), leads, readonly) {
             prop_assert_ne!(moved.port, 7000 + u16::from(myself));
         }
     }

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 
 use quoris_resp::encode_command;
 use quoris_tests::node::Node;
-use quoris_tests::wire::say;
+use quoris_tests::client::query_text;
 
 use super::servers::{dir_of, items, ok, until_info};
 use super::writes::UNSUPPORTED;
@@ -15,8 +15,8 @@ type File<'a> = (&'a str, &'a [u8]);
 pub fn aof(commands: &[&str]) -> Vec<u8> {
     let mut bytes = Vec::new();
     for command in commands {
-        let words: Vec<&[u8]> = command.split(' ').map(str::as_bytes).collect();
-        encode_command(&mut bytes, words.into_iter());
+        let args: Vec<&[u8]> = command.split(' ').map(str::as_bytes).collect();
+        encode_command(&mut bytes, args.into_iter());
     }
     bytes
 }
@@ -68,9 +68,9 @@ fn start(files: &[File<'_>], arguments: &[&str]) -> Node {
 
 #[track_caller]
 fn assert_refused(files: &[File<'_>], arguments: &[&str], mention: &str) {
-    let ended = prepare(files, arguments).run_to_end();
-    let output = format!("{}{}", ended.stdout, ended.stderr);
-    assert!(ended.code == Some(1) && output.contains(mention), "{ended:?}");
+    let result = prepare(files, arguments).run_until_exit();
+    let output = format!("{}{}", result.stdout, result.stderr);
+    assert!(result.code == Some(1) && output.contains(mention), "{result:?}");
 }
 
 #[test]
@@ -96,7 +96,7 @@ fn appendonly_selects_the_files_that_redis_would_load() {
                 assert_refused(files, arguments, "Redis would ignore it");
             } else {
                 assert_eq!(
-                    say(start(files, arguments).address(), "GET k"),
+                    query_text(start(files, arguments).address(), "GET k"),
                     expected,
                     "{arguments:?}"
                 );
@@ -105,7 +105,7 @@ fn appendonly_selects_the_files_that_redis_would_load() {
     }
     let renamed = [rdb, ("log/my.aof.manifest", manifest.1), ("log/1", part.1)];
     let node = start(&renamed, &["--appenddirname", "log", "--appendfilename", "my.aof"]);
-    assert_eq!(say(node.address(), "GET k"), "part");
+    assert_eq!(query_text(node.address(), "GET k"), "part");
 }
 
 #[test]
@@ -122,7 +122,7 @@ fn an_aof_is_replayed_without_expiry_and_with_the_current_time() {
     ];
     let file = [&rdb_with_skipped_parts()[..], b"#TS:1\r\n", &aof(&commands)].concat();
     let node = start(&[("appendonly.aof", &file)], &["--databases", "32"]);
-    assert_eq!(say(node.address(), "EXISTS k extended relative"), "3");
+    assert_eq!(query_text(node.address(), "EXISTS k extended relative"), "3");
     let stream = format!("{:?}", items(&ok(node.address(), "XINFO STREAM x FULL")));
     assert!(stream.contains("1700000000000"), "{stream}");
 }
@@ -133,7 +133,7 @@ fn only_a_truncated_tail_is_dropped_and_only_if_allowed() {
     for tail in [&b"*3\r\n$3\r\nSET\r\n$1\r\nb"[..], &aof(&["MULTI", "SET b 1"])] {
         let files = [("appendonly.aof", &[&whole, tail].concat()[..])];
         let node = start(&files, &[]);
-        assert_eq!(["EXISTS a", "EXISTS b"].map(|line| say(node.address(), line)), ["1", "0"]);
+        assert_eq!(["EXISTS a", "EXISTS b"].map(|line| query_text(node.address(), line)), ["1", "0"]);
         assert!(node.log().contains("truncated write"), "{}", node.log());
         assert_refused(&files, &["--aof-load-truncated", "no"], "ends in the middle of a write");
     }
@@ -154,7 +154,7 @@ fn data_that_would_be_lost_prevents_the_start() {
 #[test]
 fn parts_of_an_rdb_file_without_keys_are_skipped_and_logged() {
     let node = start(&[("dump.rdb", &[&rdb_with_skipped_parts()[..], b"\n"].concat())], &[]);
-    assert_eq!(["DBSIZE", "GET k"].map(|line| say(node.address(), line)), ["1", "v"]);
+    assert_eq!(["DBSIZE", "GET k"].map(|line| query_text(node.address(), line)), ["1", "v"]);
     let skipped = "7 empty keys, 1 cached Lua scripts, auxiliary data of module ReJSON-RL";
     assert!(node.log().contains(skipped), "{}", node.log());
 }

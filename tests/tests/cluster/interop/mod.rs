@@ -1,6 +1,6 @@
 //! Data exchange with Redis and Valkey: success means that the data is complete and current.
 
-mod copies;
+mod import_export;
 mod files;
 mod replication;
 mod servers;

@@ -5,10 +5,10 @@ use std::net::{SocketAddr, TcpListener, TcpStream};
 
 use quoris_tests::node::Node;
 use quoris_tests::wait;
-use quoris_tests::wire::{Wire, info, say};
+use quoris_tests::client::{RespConnection, info, query_text};
 
 use super::files::{copy_aof, rdb_with_skipped_parts};
-use super::servers::{OldCluster, Product, assert_same, ok, seeds, until_info};
+use super::servers::{ForeignCluster, Product, assert_same, ok, seeds, until_info};
 use super::writes::{Writes, assert_coverage};
 
 fn follow(master: SocketAddr) -> Node {
@@ -21,8 +21,8 @@ fn follow(master: SocketAddr) -> Node {
 fn until_caught_up(node: &Node, master: SocketAddr) {
     let end: u64 = info(master, "master_repl_offset").unwrap();
     wait::until("the node has caught up", || {
-        let problem = info::<String>(node.address(), "quoris_master_link_problem");
-        assert!(!node.log().contains("replication stopped"), "{problem:?}");
+        let error = info::<String>(node.address(), "quoris_master_link_problem");
+        assert!(!node.log().contains("replication stopped"), "{error:?}");
         let is_up = info::<String>(node.address(), "master_link_status")? == "up";
         (is_up && info::<u64>(node.address(), "slave_repl_offset")? >= end).then_some(())
     });
@@ -117,9 +117,9 @@ fn keys_and_fields_never_expire_on_the_replicas_clock() {
         "SET last 1",
     ];
     let (mut node, _master) = scripted_master(&file, &stream);
-    wait::until("all has arrived", || (say(node.address(), "GET last") == "1").then_some(()));
+    wait::until("all has arrived", || (query_text(node.address(), "GET last") == "1").then_some(()));
     for _ in 0..2 {
-        let values = ["GET saved", "GET written", "HGET hash f"].map(|it| say(node.address(), it));
+        let values = ["GET saved", "GET written", "HGET hash f"].map(|it| query_text(node.address(), it));
         assert_eq!(values, ["v", "2", "2"]);
         node.kill();
         node.restart();
@@ -130,7 +130,7 @@ fn keys_and_fields_never_expire_on_the_replicas_clock() {
 fn a_masters_file_may_have_parts_that_are_skipped() {
     let (node, _master) = scripted_master(&rdb_with_skipped_parts(), &[]);
     until_info(node.address(), "master_link_status:up");
-    assert_eq!(["DBSIZE", "GET k"].map(|line| say(node.address(), line)), ["1", "v"]);
+    assert_eq!(["DBSIZE", "GET k"].map(|line| query_text(node.address(), line)), ["1", "v"]);
     assert!(node.log().contains("auxiliary data of module ReJSON-RL"), "{}", node.log());
 }
 
@@ -146,7 +146,7 @@ fn the_link_goes_down_with_the_reason() {
         let (node, _master) = scripted_master(file, stream);
         until_info(node.address(), reason);
         until_info(node.address(), "master_link_status:down");
-        assert_eq!(say(node.address(), "EXISTS b k"), "0");
+        assert_eq!(query_text(node.address(), "EXISTS b k"), "0");
     }
 }
 
@@ -157,7 +157,7 @@ fn a_chained_replica_starts_in_the_selected_database() {
     let port = master.address().port().to_string();
     let middle = Product::Redis7.start(&["--replicaof", "127.0.0.1", &port]);
     until_info(middle.address(), "master_link_status:up");
-    let mut client = Wire::connect(master.address()).unwrap();
+    let mut client = RespConnection::connect(master.address()).unwrap();
     for words in [&["SELECT", "2"][..], &["SET", "before", "1"], &["WAIT", "1", "0"]] {
         client.call(words).unwrap();
     }
@@ -171,18 +171,18 @@ fn a_chained_replica_starts_in_the_selected_database() {
 #[test]
 fn a_cluster_master_is_followed_while_slots_come_and_go() {
     for product in [Product::Redis8, Product::Valkey9] {
-        let old = OldCluster::start(product, 2);
+        let old = ForeignCluster::start(product, 2);
         let nodes = [0, 1].map(|at| follow(old.at(at)));
         (0..2).for_each(|at| until_caught_up(&nodes[at], old.at(at)));
         for line in ["SET moved 1", "SET flushed 1", "SET kept 1"] {
             ok(old.at(0), line);
         }
         old.migrate_atomically("moved", 0, 1);
-        say(old.at(0), &format!("CLUSTER FLUSHSLOT {}", old.slot_of("flushed")));
+        query_text(old.at(0), &format!("CLUSTER FLUSHSLOT {}", old.slot_of("flushed")));
         for (at, node) in nodes.iter().enumerate() {
             wait::until("the node has the master's keys", || {
                 until_caught_up(node, old.at(at));
-                (say(node.address(), "DBSIZE") == say(old.at(at), "DBSIZE")).then_some(())
+                (query_text(node.address(), "DBSIZE") == query_text(old.at(at), "DBSIZE")).then_some(())
             });
             assert_same(&[old.at(at)], &[node.address()]);
         }
@@ -198,7 +198,7 @@ fn the_stream_for_redis_replicas_has_the_form_that_redis_sends() {
         let mut lines = (&mut replica).lines().map(Result::unwrap);
         let length = lines.find_map(|line| line.strip_prefix('$')?.parse().ok()).unwrap();
         replica.read_exact(&mut vec![0; length]).unwrap();
-        let mut client = Wire::connect(server).unwrap();
+        let mut client = RespConnection::connect(server).unwrap();
         let commands = "MULTI; SELECT 2; RPUSH l 1 2 3 4; ZADD z 1 a 2 b 3 c; EXEC; LMPOP 2 none l LEFT; \
                         BLMPOP 0 1 l RIGHT COUNT 9; ZMPOP 1 z MAX; HELLO 3; BZMPOP 0 1 z MIN COUNT 9; SET end 1";
         for command in commands.split("; ") {

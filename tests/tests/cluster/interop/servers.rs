@@ -9,8 +9,8 @@ use std::process::{Child, Command};
 use quoris_resp::Reply;
 use quoris_tests::oracle::Redis;
 use quoris_tests::ports::free_port;
-use quoris_tests::tool::run;
-use quoris_tests::wire::{Wire, ask, info, say, text};
+use quoris_tests::subprocess::run;
+use quoris_tests::client::{RespConnection, query, info, query_text, text};
 use quoris_tests::{binaries, wait};
 use tempfile::TempDir;
 
@@ -41,14 +41,14 @@ pub fn seeds() -> impl Iterator<Item = u64> {
 
 /// Sends a command that must succeed.
 pub fn ok(server: SocketAddr, line: &str) -> Reply {
-    let reply = ask(server, line).unwrap();
+    let reply = query(server, line).unwrap();
     assert_eq!(reply.as_error(), None, "{line}");
     reply
 }
 
 pub fn until_info(server: SocketAddr, part: &str) {
-    let found = wait::found(|| say(server, "INFO").contains(part).then_some(()));
-    assert!(found.is_some(), "no {part:?} in {}", say(server, "INFO"));
+    let found = wait::try_until(|| query_text(server, "INFO").contains(part).then_some(()));
+    assert!(found.is_some(), "no {part:?} in {}", query_text(server, "INFO"));
 }
 
 /// The working directory of a Redis.
@@ -63,21 +63,21 @@ pub fn items(reply: &Reply) -> &[Reply] {
 /// A client that follows redirects.
 pub struct Client {
     server: SocketAddr,
-    wire: Wire,
+    conn: RespConnection,
 }
 
 impl Client {
     pub fn new(server: SocketAddr) -> Client {
-        Client { server, wire: Wire::connect(server).unwrap() }
+        Client { server, conn: RespConnection::connect(server).unwrap() }
     }
 
     pub fn server(&self) -> SocketAddr {
         self.server
     }
 
-    pub fn call(&mut self, words: &[&str]) -> Reply {
+    pub fn call(&mut self, args: &[&str]) -> Reply {
         wait::until("a server owns the key", || {
-            let reply = self.wire.call(words).unwrap();
+            let reply = self.conn.call(args).unwrap();
             match reply.as_error().unwrap_or_default().split(' ').collect::<Vec<_>>()[..] {
                 ["MOVED", _, owner] => *self = Client::new(owner.parse().unwrap()),
                 ["CLUSTERDOWN" | "TRYAGAIN" | "LOADING", ..] => {}
@@ -88,8 +88,8 @@ impl Client {
     }
 
     pub fn send_raw(&mut self, request: &[u8]) -> Reply {
-        self.wire.send(request).unwrap();
-        self.wire.reply().unwrap()
+        self.conn.send(request).unwrap();
+        self.conn.reply().unwrap()
     }
 }
 
@@ -101,8 +101,8 @@ fn contents(servers: &[SocketAddr]) -> BTreeMap<String, String> {
         if is_following && servers.len() > 1 {
             continue;
         }
-        let mut wire = Wire::connect(*server).unwrap();
-        let mut call = |words: &[&str]| wire.call(words).unwrap();
+        let mut wire = RespConnection::connect(*server).unwrap();
+        let mut call = |args: &[&str]| wire.call(args).unwrap();
         for library in items(&call(&["FUNCTION", "LIST", "WITHCODE"])) {
             let fields = items(library);
             found.insert(format!("library {}", text(&fields[1])), text(fields.last().unwrap()));
@@ -185,19 +185,19 @@ pub fn assert_same(original: &[SocketAddr], copy: &[SocketAddr]) {
 }
 
 /// A `cluster-cli` that runs in the background.
-pub struct Tool {
+pub struct BackgroundCli {
     process: Child,
     dir: TempDir,
 }
 
-impl Tool {
-    pub fn start(command: &str, from: SocketAddr, to: SocketAddr, options: &[&str]) -> Tool {
+impl BackgroundCli {
+    pub fn start(command: &str, from: SocketAddr, to: SocketAddr, options: &[&str]) -> BackgroundCli {
         let dir = TempDir::new().unwrap();
         let output = File::create(dir.path().join("output")).unwrap();
         let mut tool = Command::new(binaries::cli());
         tool.args([command, &from.to_string(), &to.to_string()]).args(options);
         tool.stdout(output.try_clone().unwrap()).stderr(output);
-        Tool { process: tool.spawn().unwrap(), dir }
+        BackgroundCli { process: tool.spawn().unwrap(), dir }
     }
 
     fn output(&self) -> String {
@@ -220,7 +220,7 @@ impl Tool {
 
     /// Waits for the exit code and the output.
     pub fn finish(mut self) -> (Option<i32>, String) {
-        let status = wait::found(|| self.process.try_wait().unwrap());
+        let status = wait::try_until(|| self.process.try_wait().unwrap());
         (
             status.unwrap_or_else(|| panic!("it does not end: {}", self.output())).code(),
             self.output(),
@@ -228,7 +228,7 @@ impl Tool {
     }
 }
 
-impl Drop for Tool {
+impl Drop for BackgroundCli {
     fn drop(&mut self) {
         let _ = self.process.kill();
         let _ = self.process.wait();
@@ -246,14 +246,14 @@ pub fn assert_failure((code, output): (Option<i32>, String), mention: &str) {
 }
 
 /// A Redis or Valkey cluster. At first, node 0 owns all slots and the others are masters without slots.
-pub struct OldCluster {
+pub struct ForeignCluster {
     product: Product,
     pub nodes: Vec<Redis>,
 }
 
-impl OldCluster {
-    pub fn start(product: Product, count: usize) -> OldCluster {
-        let mut cluster = OldCluster { product, nodes: Vec::new() };
+impl ForeignCluster {
+    pub fn start(product: Product, count: usize) -> ForeignCluster {
+        let mut cluster = ForeignCluster { product, nodes: Vec::new() };
         for _ in 0..count {
             cluster.add_node();
         }
@@ -292,7 +292,7 @@ impl OldCluster {
     }
 
     fn id(&self, node: usize) -> String {
-        say(self.at(node), "CLUSTER MYID")
+        query_text(self.at(node), "CLUSTER MYID")
     }
 
     /// Waits until all nodes know each other and agree on the masters.
@@ -305,8 +305,8 @@ impl OldCluster {
         wait::until("the nodes agree", || {
             let first: Vec<String> = masters(self.at(0));
             let agrees = |node: SocketAddr| {
-                let nodes = say(node, "CLUSTER NODES");
-                say(node, "CLUSTER INFO").contains("cluster_state:ok")
+                let nodes = query_text(node, "CLUSTER NODES");
+                query_text(node, "CLUSTER INFO").contains("cluster_state:ok")
                     && ids.iter().all(|id| nodes.contains(id))
                     && masters(node) == first
             };
@@ -315,7 +315,7 @@ impl OldCluster {
     }
 
     pub fn slot_of(&self, key: &str) -> String {
-        say(self.at(0), &format!("CLUSTER KEYSLOT {key}"))
+        query_text(self.at(0), &format!("CLUSTER KEYSLOT {key}"))
     }
 
     /// Moves the keys of a slot with `MIGRATE`, and leaves the slot open.
@@ -348,7 +348,7 @@ impl OldCluster {
             ok(self.at(to), &format!("CLUSTER MIGRATION IMPORT {slot} {slot}"));
         }
         wait::until("the slot has moved", || {
-            ask(self.at(to), &format!("EXISTS {key}")).ok()?.as_integer()
+            query(self.at(to), &format!("EXISTS {key}")).ok()?.as_integer()
         });
         self.until_settled();
     }

@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use quoris_engine::Rng;
 use quoris_resp::{Reply, encode_command};
 use quoris_tests::oracle::Redis;
-use quoris_tests::wire::{info, say, text};
+use quoris_tests::client::{info, query_text, text};
 
 use super::servers::{Client, Product, items, ok};
 
@@ -141,10 +141,10 @@ impl Writes {
                 SETUPS.iter().fold(case.to_owned(), |case, (name, it)| case.replace(name, it));
             let prefix = format!("{{{tag}}}{}:{number}:", self.rounds);
             for command in case.split("; ") {
-                let words: Vec<Vec<u8>> =
+                let args: Vec<Vec<u8>> =
                     command.split(' ').map(|word| self.word(word, &prefix, &mut client)).collect();
                 let mut request = Vec::new();
-                encode_command(&mut request, words.iter().map(Vec::as_slice));
+                encode_command(&mut request, args.iter().map(Vec::as_slice));
                 client.send_raw(&request);
             }
         }
@@ -183,7 +183,7 @@ pub fn assert_coverage(server: SocketAddr) {
     let mut missing = BTreeSet::new();
     items(&ok(server, "COMMAND")).iter().for_each(|command| collect(command, &mut missing));
     assert!(missing.len() > 100, "{:?}", info::<String>(server, "redis_version"));
-    for line in say(server, "INFO commandstats").lines() {
+    for line in query_text(server, "INFO commandstats").lines() {
         let Some((name, counters)) = line.trim_start_matches("cmdstat_").split_once(':') else {
             continue;
         };

@@ -45,7 +45,7 @@ fn setbit(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resul
         _ => return Err(BIT),
     };
     let key = cx.key(&args, 1);
-    let (byte, mask) = place(offset);
+    let (byte, mask) = byte_and_mask(offset);
     let grows = cx.string(&key)?.is_none_or(|string| string.len() <= byte);
     let found = &mut cx.extend_string(&key, byte + 1)?[byte];
     let was_on = *found & mask != 0;
@@ -58,11 +58,11 @@ fn setbit(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resul
 }
 
 fn setbit_end(settings: &Settings, args: &Args<'_>) -> Option<usize> {
-    Some(place(bit_offset(settings, args.get(2), None).ok()?).0 + 1)
+    Some(byte_and_mask(bit_offset(settings, args.get(2), None).ok()?).0 + 1)
 }
 
 fn getbit(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    let (byte, mask) = place(bit_offset(cx.settings(), args.get(2), None)?);
+    let (byte, mask) = byte_and_mask(bit_offset(cx.settings(), args.get(2), None)?);
     let string = cx.string(&cx.key(&args, 1))?.unwrap_or(StringRef::Bytes(b""));
     let on = string.with_bytes(|bytes| bytes.get(byte).is_some_and(|found| found & mask != 0));
     reply.integer(i64::from(on));
@@ -70,6 +70,6 @@ fn getbit(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
 }
 
 /// Returns the byte index and bit mask for a bit offset.
-fn place(offset: u64) -> (usize, u8) {
+fn byte_and_mask(offset: u64) -> (usize, u8) {
     ((offset / 8) as usize, 0x80 >> (offset % 8))
 }

@@ -51,13 +51,13 @@ const ONE_SOURCE: CommandError =
 fn bitop(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     let operation = parse(&args)?;
     let sources = (3..args.len())
-        .map(|word| Ok(cx.string(&cx.key(&args, word))?.unwrap_or(StringRef::Bytes(b""))))
+        .map(|arg| Ok(cx.string(&cx.key(&args, arg))?.unwrap_or(StringRef::Bytes(b""))))
         .collect::<Result<Vec<_>>>()?;
     let len = sources.iter().map(|source| source.len()).max().unwrap_or(0);
     cx.check_transient(core::iter::once(len))?;
-    let mut all = Combination::new(operation, len);
-    sources.iter().for_each(|source| source.with_bytes(|bytes| all.add(bytes)));
-    let result = sources[0].with_bytes(|first| all.finish(first));
+    let mut combination = Combination::new(operation, len);
+    sources.iter().for_each(|source| source.with_bytes(|bytes| combination.add(bytes)));
+    let result = sources[0].with_bytes(|first| combination.finish(first));
 
     cx.charge(len)?;
     let destination = cx.key(&args, 2);
@@ -76,14 +76,14 @@ fn bitop(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result
 
 fn parse(args: &Args<'_>) -> Result<Operation> {
     let operation = match args.get(1) {
-        word if options::is(word, "and") => Operation::And,
-        word if options::is(word, "or") => Operation::Or,
-        word if options::is(word, "xor") => Operation::Xor,
-        word if options::is(word, "not") => Operation::Not,
-        word if options::is(word, "diff") => Operation::Diff,
-        word if options::is(word, "diff1") => Operation::Diff1,
-        word if options::is(word, "andor") => Operation::AndOr,
-        word if options::is(word, "one") => Operation::One,
+        arg if options::is(arg, "and") => Operation::And,
+        arg if options::is(arg, "or") => Operation::Or,
+        arg if options::is(arg, "xor") => Operation::Xor,
+        arg if options::is(arg, "not") => Operation::Not,
+        arg if options::is(arg, "diff") => Operation::Diff,
+        arg if options::is(arg, "diff1") => Operation::Diff1,
+        arg if options::is(arg, "andor") => Operation::AndOr,
+        arg if options::is(arg, "one") => Operation::One,
         _ => return Err(SYNTAX),
     };
     let sources = args.len() - 3;

@@ -115,8 +115,8 @@ fn bitpos(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     let found = string.with_bytes(|bytes| {
         let bits = range::bits(start, end.unwrap_or(-1), unit, bytes.len());
         // Without an explicit end, the string counts as padded with zeros.
-        let behind = !set && end.is_none() && !bits.is_empty();
-        words::find_in(bytes, bits.clone(), set).or(behind.then_some(bits.end))
+        let may_pass_end = !set && end.is_none() && !bits.is_empty();
+        words::find_in(bytes, bits.clone(), set).or(may_pass_end.then_some(bits.end))
     });
     reply.integer(found.map_or(-1, |bit| bit as i64));
     Ok(())

@@ -57,16 +57,16 @@ impl Field {
     /// Returns the field's bytes, left-aligned in a `u128`, and the index of the first one.
     fn window(self, bytes: &[u8]) -> (u128, usize) {
         let first = (self.offset / 8) as usize;
-        let there = bytes.get(first..self.end_byte().min(bytes.len())).unwrap_or(&[]);
+        let present = bytes.get(first..self.end_byte().min(bytes.len())).unwrap_or(&[]);
         let mut window = [0; 16];
-        window[..there.len()].copy_from_slice(there);
+        window[..present.len()].copy_from_slice(present);
         (u128::from_be_bytes(window), first)
     }
 
     /// Returns the field's new value, or `None` on overflow in `FAIL` mode.
     pub fn change(self, old: i64, change: Change, overflow: Overflow) -> Option<i64> {
-        let (least, greatest) = self.limits();
-        let (wanted, set) = match change {
+        let (min, max) = self.limits();
+        let (target, set) = match change {
             // A negative value for an unsigned field is reinterpreted as a large `u64`.
             Change::Set(value) if !self.signed => (i128::from(value as u64), true),
             Change::Set(value) => (i128::from(value), true),
@@ -74,13 +74,13 @@ impl Field {
         };
         // Redis computes the distance to the maximum in 64 bits. When that overflows, a value far
         // below the minimum is treated as too large.
-        let far_below = set && self.bits < 64 && greatest - wanted > i128::from(i64::MAX);
+        let far_below = set && self.bits < 64 && max - target > i128::from(i64::MAX);
         match overflow {
-            _ if (least..=greatest).contains(&wanted) => Some(wanted as i64),
+            _ if (min..=max).contains(&target) => Some(target as i64),
             Overflow::Fail => None,
-            Overflow::Saturate if wanted > greatest || far_below => Some(greatest as i64),
-            Overflow::Saturate => Some(least as i64),
-            Overflow::Wrap => Some(self.wrap(wanted)),
+            Overflow::Saturate if target > max || far_below => Some(max as i64),
+            Overflow::Saturate => Some(min as i64),
+            Overflow::Wrap => Some(self.wrap(target)),
         }
     }
 
@@ -126,7 +126,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_is_stored_is_loaded_and_nothing_else_changes(
+        fn store_round_trips_and_preserves_other_bits(
             field in fields(), value: i64, mut bytes in bytes_of(any::<u8>(), 40),
         ) {
             let before = bits_of(&bytes);
@@ -144,15 +144,15 @@ mod tests {
         }
 
         #[test]
-        fn a_change_ends_within_the_limits(field in fields(), old: i64, by: i64) {
+        fn increment_respects_overflow_mode(field in fields(), old: i64, by: i64) {
             let old = field.wrap(i128::from(old));
-            let (least, greatest) = field.limits();
+            let (min, max) = field.limits();
             let exact = i128::from(old) + i128::from(by);
             let change = |overflow| field.change(old, Change::Increment(by), overflow);
             let saturated = change(Overflow::Saturate).expect("always changes");
-            prop_assert_eq!(i128::from(saturated), exact.clamp(least, greatest));
+            prop_assert_eq!(i128::from(saturated), exact.clamp(min, max));
             let wrapped = i128::from(change(Overflow::Wrap).expect("always changes"));
-            prop_assert!((least..=greatest).contains(&wrapped));
+            prop_assert!((min..=max).contains(&wrapped));
             prop_assert_eq!((wrapped - exact) % (1 << field.bits), 0);
             let failed = change(Overflow::Fail);
             prop_assert_eq!(failed.map(i128::from), (exact == wrapped).then_some(exact));
@@ -160,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn bits_behind_the_end_are_zero() {
+    fn bits_past_the_end_are_zero() {
         let field = Field { signed: false, bits: 12, offset: 4 };
         assert_eq!(field.load(&[0xff]), 0xf00);
         assert_eq!(field.load(&[]), 0);

@@ -164,17 +164,17 @@ fn parse(settings: &Settings, args: &Args<'_>) -> Result<Vec<Step>> {
     let mut steps = Vec::new();
     let mut overflow = Overflow::Wrap;
     let mut at = 2;
-    while let Some(word) = args.try_get(at) {
+    while let Some(arg) = args.try_get(at) {
         let left = args.len() - at - 1;
-        if options::is(word, "overflow") && left >= 1 {
+        if options::is(arg, "overflow") && left >= 1 {
             overflow = parse_overflow(args.get(at + 1))?;
             at += 2;
             continue;
         }
         let make: Option<fn(i64) -> Change> = match () {
-            () if options::is(word, "get") && left >= 2 => None,
-            () if options::is(word, "set") && left >= 3 => Some(Change::Set),
-            () if options::is(word, "incrby") && left >= 3 => Some(Change::Increment),
+            () if options::is(arg, "get") && left >= 2 => None,
+            () if options::is(arg, "set") && left >= 3 => Some(Change::Set),
+            () if options::is(arg, "incrby") && left >= 3 => Some(Change::Increment),
             () => return Err(SYNTAX),
         };
         let field = parse_field(settings, args.get(at + 1), args.get(at + 2))?;
@@ -188,22 +188,22 @@ fn parse(settings: &Settings, args: &Args<'_>) -> Result<Vec<Step>> {
     Ok(steps)
 }
 
-fn parse_overflow(word: &[u8]) -> Result<Overflow> {
-    match word {
-        _ if options::is(word, "wrap") => Ok(Overflow::Wrap),
-        _ if options::is(word, "sat") => Ok(Overflow::Saturate),
-        _ if options::is(word, "fail") => Ok(Overflow::Fail),
+fn parse_overflow(arg: &[u8]) -> Result<Overflow> {
+    match arg {
+        _ if options::is(arg, "wrap") => Ok(Overflow::Wrap),
+        _ if options::is(arg, "sat") => Ok(Overflow::Saturate),
+        _ if options::is(arg, "fail") => Ok(Overflow::Fail),
         _ => Err(OVERFLOW_TYPE),
     }
 }
 
 fn parse_field(settings: &Settings, kind: &[u8], offset: &[u8]) -> Result<Field> {
-    let (signed, digits, most) = match kind {
+    let (signed, digits, max_bits) = match kind {
         [b'i', digits @ ..] => (true, digits, 64),
         [b'u', digits @ ..] => (false, digits, 63),
         _ => return Err(TYPE),
     };
-    let bits = quoris_resp::parse_i64(digits).filter(|bits| (1..=most).contains(bits));
+    let bits = quoris_resp::parse_i64(digits).filter(|bits| (1..=max_bits).contains(bits));
     let bits = bits.ok_or(TYPE)? as u32;
     Ok(Field { signed, bits, offset: bit_offset(settings, offset, Some(bits))? })
 }

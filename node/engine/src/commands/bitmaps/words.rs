@@ -13,8 +13,8 @@ pub(super) fn count_in(bytes: &[u8], bits: Range<u64>) -> u64 {
     }
     let (first, last) = ((bits.start / 8) as usize, ((bits.end - 1) / 8) as usize);
     let before = bytes[first] & !(0xff >> (bits.start % 8));
-    let behind = bytes[last] & (0x7f >> ((bits.end - 1) % 8));
-    count(&bytes[first..=last]) - u64::from(before.count_ones() + behind.count_ones())
+    let after = bytes[last] & (0x7f >> ((bits.end - 1) % 8));
+    count(&bytes[first..=last]) - u64::from(before.count_ones() + after.count_ones())
 }
 
 fn count(bytes: &[u8]) -> u64 {
@@ -92,19 +92,19 @@ impl Combination {
         self.next += 1;
         let result = &mut self.result;
         match self.operation {
-            Operation::Not => each(result, &[], |_, _| 0xff),
+            Operation::Not => combine_bytes(result, &[], |_, _| 0xff),
             // These operations apply the first input last, in `finish`.
             Operation::Diff1 | Operation::AndOr if is_first => return,
             _ => {}
         }
         match self.operation {
-            Operation::And | Operation::Diff if is_first => each(result, bytes, |_, b| b),
-            Operation::And => each(result, bytes, |a, b| a & b),
-            Operation::Diff => each(result, bytes, |a, b| a & !b),
+            Operation::And | Operation::Diff if is_first => combine_bytes(result, bytes, |_, b| b),
+            Operation::And => combine_bytes(result, bytes, |a, b| a & b),
+            Operation::Diff => combine_bytes(result, bytes, |a, b| a & !b),
             Operation::Or | Operation::Diff1 | Operation::AndOr => {
-                each(result, bytes, |a, b| a | b);
+                combine_bytes(result, bytes, |a, b| a | b);
             }
-            Operation::Xor | Operation::Not => each(result, bytes, |a, b| a ^ b),
+            Operation::Xor | Operation::Not => combine_bytes(result, bytes, |a, b| a ^ b),
             Operation::One => {
                 for ((once, twice), byte) in result.iter_mut().zip(&mut self.repeated).zip(bytes) {
                     *twice |= *once & byte;
@@ -118,9 +118,9 @@ impl Combination {
     pub fn finish(self, first: &[u8]) -> Vec<u8> {
         let mut result = self.result;
         match self.operation {
-            Operation::Diff1 => each(&mut result, first, |a, b| a & !b),
-            Operation::AndOr => each(&mut result, first, |a, b| a & b),
-            Operation::One => each(&mut result, &self.repeated, |a, b| a & !b),
+            Operation::Diff1 => combine_bytes(&mut result, first, |a, b| a & !b),
+            Operation::AndOr => combine_bytes(&mut result, first, |a, b| a & b),
+            Operation::One => combine_bytes(&mut result, &self.repeated, |a, b| a & !b),
             _ => {}
         }
         result
@@ -130,7 +130,7 @@ impl Combination {
 /// Combines each byte of `result` with the corresponding byte of `bytes`, or with zero past its
 /// end. The compiler vectorizes these loops.
 #[inline]
-fn each(result: &mut [u8], bytes: &[u8], change: impl Fn(u8, u8) -> u8) {
+fn combine_bytes(result: &mut [u8], bytes: &[u8], change: impl Fn(u8, u8) -> u8) {
     let (covered, rest) = result.split_at_mut(bytes.len());
     covered.iter_mut().zip(bytes).for_each(|(a, b)| *a = change(*a, *b));
     rest.iter_mut().for_each(|a| *a = change(*a, 0));
@@ -158,7 +158,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn counting_and_finding_are_what_a_loop_over_bits_says((bytes, bits) in bytes_and_bits()) {
+        fn count_and_find_match_naive_loop((bytes, bits) in bytes_and_bits()) {
             let ones = bits.clone().filter(|at| bit(&bytes, *at)).count() as u64;
             prop_assert_eq!(count_in(&bytes, bits.clone()), ones);
             for set in [false, true] {
@@ -168,7 +168,7 @@ mod tests {
         }
 
         #[test]
-        fn combining_is_what_counting_strings_says(
+        fn operations_match_bitwise_model(
             strings in bytes_of(bytes_of(any::<u8>(), 0..20), 1..5),
         ) {
             let len = strings.iter().map(Vec::len).max().unwrap_or(0);
@@ -199,10 +199,10 @@ mod tests {
                     prop_assert_eq!(bit(&result, at), expected, "{:?} at {}", operation, at);
                 }
             }
-            let opposite: Vec<u8> = strings[0].iter().map(|byte| !byte).collect();
+            let inverted: Vec<u8> = strings[0].iter().map(|byte| !byte).collect();
             let mut not = Combination::new(Operation::Not, strings[0].len());
             not.add(&strings[0]);
-            prop_assert_eq!(not.finish(&strings[0]), opposite);
+            prop_assert_eq!(not.finish(&strings[0]), inverted);
         }
     }
 }

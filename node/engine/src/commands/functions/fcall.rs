@@ -26,7 +26,7 @@ const ARGS: &[Arg] = &[
     string("arg").optional().multiple(),
 ];
 
-const KEPT_NOTHING: &str = "A library's local variables do not persist between calls, because its source is executed \
+const STATELESS_NOTE: &str = "A library's local variables do not persist between calls, because its source is executed \
  again for each call.";
 
 /// FCALL function numkeys [key ...] [arg ...]
@@ -35,7 +35,7 @@ pub(super) const FCALL: Command = Command {
         .args(ARGS)
         .complexity("Depends on the function that is executed.")
         .flags(FLAGS)
-        .differs(KEPT_NOTHING)
+        .differs(STATELESS_NOTE)
         .growth(Growth::Unknown),
     run: Run::Write(fcall),
 };
@@ -46,7 +46,7 @@ pub(in crate::commands) const FCALL_RO: Command = Command {
         .args(ARGS)
         .complexity("Depends on the function that is executed.")
         .flags(FLAGS)
-        .differs(KEPT_NOTHING),
+        .differs(STATELESS_NOTE),
     run: Run::Read(fcall_ro),
 };
 

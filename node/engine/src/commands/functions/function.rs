@@ -3,7 +3,7 @@
 use quoris_resp::Writer;
 
 use crate::command::{Args, Command, Run};
-use crate::commands::helping;
+use crate::commands::help;
 use crate::commands::scripts::eval::with_host;
 use crate::commands::scripts::script::NOT_BUSY;
 use crate::context::{ReadCx, WriteCx};
@@ -58,7 +58,7 @@ const FLUSH: Command = Command {
 
 /// FUNCTION HELP
 const HELP: Command =
-    Command { spec: helping::spec(Group::Scripting, "7.0.0"), run: Run::Read(help) };
+    Command { spec: help::spec(Group::Scripting, "7.0.0"), run: Run::Read(help) };
 
 /// FUNCTION KILL
 const KILL: Command = Command {
@@ -124,7 +124,7 @@ const STATS: Command = Command {
     run: Run::Read(stats),
 };
 
-const TEXT: &[&str] = &[
+const HELP_TEXT: &[&str] = &[
     "FUNCTION <subcommand> [<arg> [value] [opt] ...]. Subcommands are:",
     "LOAD [REPLACE] <FUNCTION CODE>",
     "    Create a new library with the given library name and code.",
@@ -170,9 +170,9 @@ const NO_PATTERN: CommandError = CommandError::fixed("ERR library name argument 
 
 /// Handles `LOAD`, `DELETE`, `FLUSH` and `RESTORE`. Each is atomic.
 fn change(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    let change = Change::of(&args)?;
+    let change = Change::parse(&args)?;
     let mut next = cx.scripting.functions.clone();
-    let answer = with_host(cx, |_, host| next.make(change, host))?;
+    let answer = with_host(cx, |_, host| next.apply(change, host))?;
     cx.scripting.functions = next;
     cx.changed_silently();
     answer.write(reply);
@@ -185,7 +185,7 @@ fn dump(cx: &ReadCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result {
 }
 
 fn help(_: &ReadCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    helping::write(reply, TEXT)
+    help::write(reply, HELP_TEXT)
 }
 
 /// Reached only inside a transaction, where no function can be running concurrently.
@@ -195,24 +195,24 @@ fn kill(_: &ReadCx<'_>, _: Args<'_>, _: &mut Writer<'_>) -> Result {
 
 fn list(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     let (mut pattern, mut with_code) = (None, false);
-    let mut words = args.from(2);
-    while let Some(word) = words.next() {
-        if !with_code && word.eq_ignore_ascii_case(b"withcode") {
+    let mut options = args.from(2);
+    while let Some(arg) = options.next() {
+        if !with_code && arg.eq_ignore_ascii_case(b"withcode") {
             with_code = true;
-        } else if pattern.is_none() && word.eq_ignore_ascii_case(b"libraryname") {
-            pattern = Some(words.next().ok_or(NO_PATTERN)?);
+        } else if pattern.is_none() && arg.eq_ignore_ascii_case(b"libraryname") {
+            pattern = Some(options.next().ok_or(NO_PATTERN)?);
         } else {
-            let word = alloc::string::String::from_utf8_lossy(word);
-            return Err(CommandError::text(alloc::format!("ERR Unknown argument {word}")));
+            let arg = alloc::string::String::from_utf8_lossy(arg);
+            return Err(CommandError::text(alloc::format!("ERR Unknown argument {arg}")));
         }
     }
-    let fits = |library: &&Library| {
+    let is_match = |library: &&Library| {
         let name = library.name.as_bytes();
         pattern.is_none_or(|pattern| matches(pattern, name, Case::Insensitive))
     };
     let begun = reply.open();
     let mut count = 0;
-    for library in cx.scripting.functions.libraries().filter(fits) {
+    for library in cx.scripting.functions.libraries().filter(is_match) {
         describe(library, with_code, reply);
         count += 1;
     }

@@ -25,18 +25,18 @@ pub(super) const GEOADD: Command = Command {
 
 fn geoadd(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     let (options, first) = AddOptions::read(&args, false);
-    let words = args.len() - first;
-    if words == 0 || !words.is_multiple_of(3) || options.nx && options.xx {
+    let arg_count = args.len() - first;
+    if arg_count == 0 || !arg_count.is_multiple_of(3) || options.nx && options.xx {
         return Err(SYNTAX);
     }
     // Validate all coordinates before modifying the key.
     for at in (first..args.len()).step_by(3) {
         arguments::point(&args, at)?;
     }
-    let places = (first..args.len()).step_by(3).map(|at| {
+    let locations = (first..args.len()).step_by(3).map(|at| {
         let point = arguments::point(&args, at).expect("coordinates were validated above");
         (point.score(), args.get(at + 2))
     });
     let key = cx.key(&args, 1);
-    sorted_sets::add(cx, &key, options, places, reply)
+    sorted_sets::add(cx, &key, options, locations, reply)
 }

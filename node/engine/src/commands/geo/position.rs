@@ -45,8 +45,8 @@ fn geodist(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     }
     let unit_m = args.try_get(4).map_or(Ok(1.0), arguments::unit_m)?;
     let set = cx.get::<SortedSet>(&cx.key(&args, 1))?;
-    let place = |word| set.and_then(|set| point_of(set, args.get(word)));
-    match (place(2), place(3)) {
+    let point_at = |index| set.and_then(|set| point_of(set, args.get(index)));
+    match (point_at(2), point_at(3)) {
         (Some(one), Some(other)) => write_distance(reply, distance_m(one, other) / unit_m),
         _ => reply.null(),
     }
@@ -70,7 +70,7 @@ fn geopos(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     reply.array(args.len() - 2);
     for member in args.from(2) {
         match set.and_then(|set| point_of(set, member)) {
-            Some(point) => write_point(reply, point, !cx.knows(REDIS_8_8)),
+            Some(point) => write_point(reply, point, !cx.supports(REDIS_8_8)),
             None => reply.null_array(),
         }
     }

@@ -44,7 +44,7 @@ pub(super) enum Order {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Destination {
     /// Argument index of the key.
-    pub word: usize,
+    pub key_index: usize,
     /// Whether to store distances as scores instead of geohashes.
     pub distances: bool,
 }
@@ -52,7 +52,7 @@ pub(super) struct Destination {
 /// The search area.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Target {
-    pub centre: Point,
+    pub center: Point,
     pub shape: Shape,
     /// Length in meters of the unit in which distances are returned.
     pub unit_m: f64,
@@ -82,15 +82,15 @@ struct Parser<'p, 'a> {
     set: Option<&'p SortedSet>,
     grammar: Grammar,
     query: Query,
-    centre: Centre,
+    center: Center,
     shape: Option<(Shape, f64)>,
     /// The `STOREDIST` flag of `GEOSEARCHSTORE`, which takes no key.
     store_distances: bool,
 }
 
 #[derive(Clone, Copy, Debug)]
-enum Centre {
-    Unsaid,
+enum Center {
+    Unspecified,
     /// `None` if the key does not exist.
     Member(Option<Point>),
     Point(Point),
@@ -107,11 +107,11 @@ impl Query {
             set,
             grammar,
             query: Query::default(),
-            centre: Centre::Unsaid,
+            center: Center::Unspecified,
             shape: None,
             store_distances: false,
         };
-        let mut at = parser.beginning()?;
+        let mut at = parser.positional_args()?;
         while let Some(word) = args.try_get(at) {
             at += 1 + parser.option(word, at + 1)?;
         }
@@ -121,16 +121,16 @@ impl Query {
 
 impl Parser<'_, '_> {
     /// Parses the positional arguments and returns the index of the first option.
-    fn beginning(&mut self) -> Result<usize> {
+    fn positional_args(&mut self) -> Result<usize> {
         match self.grammar {
             Grammar::RadiusOfPoint { .. } => {
-                self.centre = Centre::Point(arguments::point(self.args, 2)?);
+                self.center = Center::Point(arguments::point(self.args, 2)?);
                 self.shape = Some(arguments::circle(self.args, 4)?);
                 Ok(6)
             }
             Grammar::RadiusOfMember { .. } => {
                 if self.set.is_some() {
-                    self.centre = Centre::Member(self.member(2)?);
+                    self.center = Center::Member(self.member(2)?);
                     self.shape = Some(arguments::circle(self.args, 3)?);
                 }
                 Ok(5)
@@ -171,7 +171,7 @@ impl Parser<'_, '_> {
     fn store_option(&mut self, word: &[u8], at: usize, stores: bool) -> Result<usize> {
         let distances = options::is(word, "storedist");
         if stores && (distances || options::is(word, "store")) && at < self.args.len() {
-            self.query.destination = Some(Destination { word: at, distances });
+            self.query.destination = Some(Destination { key_index: at, distances });
             return Ok(1);
         }
         Err(SYNTAX)
@@ -181,17 +181,17 @@ impl Parser<'_, '_> {
         let left = self.args.len() - at;
         let is_circle = matches!(self.shape, Some((Shape::Circle { .. }, _)));
         let is_rectangle = matches!(self.shape, Some((Shape::Rectangle { .. }, _)));
-        match (word, self.centre) {
-            (_, Centre::Unsaid | Centre::Member(_))
+        match (word, self.center) {
+            (_, Center::Unspecified | Center::Member(_))
                 if options::is(word, "frommember") && left >= 1 =>
             {
-                self.centre = Centre::Member(self.member(at)?);
+                self.center = Center::Member(self.member(at)?);
                 Ok(1)
             }
-            (_, Centre::Unsaid | Centre::Point(_))
+            (_, Center::Unspecified | Center::Point(_))
                 if options::is(word, "fromlonlat") && left >= 2 =>
             {
-                self.centre = Centre::Point(arguments::point(self.args, at)?);
+                self.center = Center::Point(arguments::point(self.args, at)?);
                 Ok(2)
             }
             _ if options::is(word, "byradius") && left >= 2 && !is_rectangle => {
@@ -219,15 +219,15 @@ impl Parser<'_, '_> {
     fn finish(mut self) -> Result<Query> {
         if self.grammar == Grammar::SearchStore {
             let distances = self.store_distances;
-            self.query.destination = Some(Destination { word: 1, distances });
+            self.query.destination = Some(Destination { key_index: 1, distances });
         }
         let query = self.query;
         let details = query.with_distance || query.with_hash || query.with_point;
         if query.destination.is_some() && details {
-            return Err(self.no_details());
+            return Err(self.store_conflict_error());
         }
         if matches!(self.grammar, Grammar::Search | Grammar::SearchStore) {
-            if matches!(self.centre, Centre::Unsaid) {
+            if matches!(self.center, Center::Unspecified) {
                 return Err(self.exactly_one("FROMMEMBER or FROMLONLAT"));
             }
             if self.shape.is_none() {
@@ -237,20 +237,20 @@ impl Parser<'_, '_> {
         if query.any && query.count.is_none() {
             return Err(ANY_NEEDS_COUNT);
         }
-        let centre = match self.centre {
-            Centre::Unsaid => None,
-            Centre::Member(point) => point,
-            Centre::Point(point) => Some(point),
+        let center = match self.center {
+            Center::Unspecified => None,
+            Center::Member(point) => point,
+            Center::Point(point) => Some(point),
         };
-        let target = centre.zip(self.shape).map(|(centre, (shape, unit_m))| Target {
-            centre,
+        let target = center.zip(self.shape).map(|(center, (shape, unit_m))| Target {
+            center,
             shape,
             unit_m,
         });
         Ok(Query { target, ..query })
     }
 
-    fn no_details(&self) -> CommandError {
+    fn store_conflict_error(&self) -> CommandError {
         let who = match self.grammar {
             Grammar::SearchStore => "GEOSEARCHSTORE",
             _ => "STORE option in GEORADIUS",

@@ -11,7 +11,7 @@ use crate::context::{ReadCx, WriteCx};
 use crate::error::Result;
 use crate::growth::Growth;
 use crate::spec::{
-    Arg, Flags, Group, KeyAccess, KeySpec, OptionWords, Spec, double, key, one_of, string,
+    Arg, Flags, Group, KeyAccess, KeySpec, KeywordOption, Spec, double, key, one_of, string,
 };
 
 const STORE: Arg =
@@ -23,12 +23,12 @@ const OPTIONS: [Arg; 5] = [WITH_POINT, WITH_DISTANCE, WITH_HASH, COUNT, ORDER];
 
 /// Builds the argument list: key, center, radius, unit and options, followed by `STORE` if `LEN`
 /// leaves room for it.
-const fn grammar<const LEN: usize>(centre: &[Arg]) -> [Arg; LEN] {
+const fn grammar<const LEN: usize>(center: &[Arg]) -> [Arg; LEN] {
     let mut all = [STORE; LEN];
     let (mut at, mut next) = (0, 1);
     all[0] = key("key");
-    while at < centre.len() {
-        all[next] = centre[at];
+    while at < center.len() {
+        all[next] = center[at];
         (at, next) = (at + 1, next + 1);
     }
     all[next] = double("radius");
@@ -105,12 +105,12 @@ pub(super) const GEORADIUSBYMEMBER_RO: Command = Command {
 /// Returns the key specs for the source and the optional destinations. Options start at index
 /// `from`.
 const fn key_specs(from: usize) -> [Option<KeySpec>; 3] {
-    let store = OptionWords::new("STORE", from, &[("COUNT", 1), ("STOREDIST", 1)]);
-    let distances = OptionWords::new("STOREDIST", from, &[("COUNT", 1), ("STORE", 1)]);
+    let store = KeywordOption::new("STORE", from, &[("COUNT", 1), ("STOREDIST", 1)]);
+    let distances = KeywordOption::new("STOREDIST", from, &[("COUNT", 1), ("STORE", 1)]);
     [
         Some(KeySpec::single(1).access(KeyAccess::READ)),
-        Some(KeySpec::behind(store).access(KeyAccess::OVERWRITE)),
-        Some(KeySpec::behind(distances).access(KeyAccess::OVERWRITE)),
+        Some(KeySpec::after_option(store).access(KeyAccess::OVERWRITE)),
+        Some(KeySpec::after_option(distances).access(KeyAccess::OVERWRITE)),
     ]
 }
 

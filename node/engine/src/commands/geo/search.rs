@@ -14,8 +14,8 @@ use crate::effects::EventClass;
 use crate::error::Result;
 use crate::growth::SORTED_SET_OVERHEAD;
 use crate::keyspace::Value;
-use crate::types::geohash::{Point, Reach, Shape, cover};
-use crate::types::{Ranked, SortedSet, SortedSetTuning};
+use crate::types::geohash::{Point, BoundingBox, Shape, cover};
+use crate::types::{ScoredMember, SortedSet, SortedSetTuning};
 use crate::version::REDIS_8_8;
 
 /// Results of a search.
@@ -83,7 +83,7 @@ pub(super) fn read(
 ) -> Result {
     let set = cx.get::<SortedSet>(&cx.key(&args, 1))?;
     let query = Query::parse(&args, set, grammar)?;
-    answer(set, &query, !cx.knows(REDIS_8_8), reply);
+    write_results(set, &query, !cx.supports(REDIS_8_8), reply);
     Ok(())
 }
 
@@ -98,7 +98,7 @@ pub(super) fn read_or_store(
     let set = cx.get::<SortedSet>(&cx.key(&args, source))?;
     let query = Query::parse(&args, set, grammar)?;
     let Some(destination) = query.destination else {
-        answer(set, &query, !cx.knows(REDIS_8_8), reply);
+        write_results(set, &query, !cx.supports(REDIS_8_8), reply);
         return Ok(());
     };
     let tuning = SortedSetTuning::new(cx.settings(), cx.hasher());
@@ -125,7 +125,7 @@ fn store(
     results: SortedSet,
     grammar: Grammar,
 ) {
-    let key = cx.key(args, destination.word);
+    let key = cx.key(args, destination.key_index);
     if !results.is_empty() {
         let event =
             if grammar == Grammar::SearchStore { "geosearchstore" } else { "georadiusstore" };
@@ -136,7 +136,7 @@ fn store(
     }
 }
 
-fn answer(set: Option<&SortedSet>, query: &Query, is_exact: bool, reply: &mut Writer<'_>) {
+fn write_results(set: Option<&SortedSet>, query: &Query, is_exact: bool, reply: &mut Writer<'_>) {
     let (Some(set), Some(target)) = (set, query.target) else { return reply.array(0) };
     let results = search(set, &target, query);
     let details =
@@ -166,12 +166,12 @@ fn search(set: &SortedSet, target: &Target, query: &Query) -> Results {
     // `COUNT` without `ANY` selects the nearest members.
     let nearest = (query.count.is_some() && !query.any).then_some(Order::Nearest);
     let order = query.order.or(nearest);
-    let enough = match order {
-        _ if query.any => Enough::First(count),
-        Some(Order::Nearest) => Enough::Nearest(count),
-        _ => Enough::All,
+    let limit = match order {
+        _ if query.any => CollectLimit::First(count),
+        Some(Order::Nearest) => CollectLimit::Nearest(count),
+        _ => CollectLimit::All,
     };
-    let mut results = Collector::new(target, enough).collect(set);
+    let mut results = Collector::new(target, limit).collect(set);
     if let Some(order) = order {
         results.sort(order, count);
     }
@@ -180,7 +180,7 @@ fn search(set: &SortedSet, target: &Target, query: &Query) -> Results {
 
 /// How many of the members within the shape must be collected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Enough {
+enum CollectLimit {
     All,
     /// The first N matches found.
     First(usize),
@@ -191,24 +191,24 @@ enum Enough {
 /// Collects the members within a shape.
 struct Collector<'t> {
     target: &'t Target,
-    enough: Enough,
+    limit: CollectLimit,
     /// Prunes points that are outside the shape or too far to be among the nearest.
-    reach: Reach,
+    reach: BoundingBox,
     results: Results,
 }
 
 impl<'t> Collector<'t> {
-    fn new(target: &'t Target, enough: Enough) -> Self {
+    fn new(target: &'t Target, limit: CollectLimit) -> Self {
         let reach = match target.shape {
-            Shape::Circle { radius_m } => Reach::of(target.centre, radius_m),
-            Shape::Rectangle { .. } => Reach::boundless(target.centre),
+            Shape::Circle { radius_m } => BoundingBox::of(target.center, radius_m),
+            Shape::Rectangle { .. } => BoundingBox::unbounded(target.center),
         };
-        Collector { target, enough, reach, results: Results::default() }
+        Collector { target, limit, reach, results: Results::default() }
     }
 
     fn collect(mut self, set: &SortedSet) -> Results {
         // The first span is the cell around the center, which holds the nearest members.
-        for span in cover(&self.target.shape, self.target.centre) {
+        for span in cover(&self.target.shape, self.target.center) {
             if self.reach.excludes_all(&span) {
                 continue;
             }
@@ -217,25 +217,25 @@ impl<'t> Collector<'t> {
             while !self.is_done()
                 && let Some(element) = elements.next().filter(|element| element.score < span.to)
             {
-                self.look_at(&element);
+                self.visit(&element);
             }
         }
         self.results
     }
 
     fn is_done(&self) -> bool {
-        matches!(self.enough, Enough::First(count) if self.results.found.len() >= count)
+        matches!(self.limit, CollectLimit::First(count) if self.results.found.len() >= count)
     }
 
-    fn look_at(&mut self, element: &Ranked<'_>) {
-        let Target { centre, shape, .. } = *self.target;
-        let place = Point::of_score(element.score);
-        if self.reach.excludes(place) {
+    fn visit(&mut self, element: &ScoredMember<'_>) {
+        let Target { center: centre, shape, .. } = *self.target;
+        let point = Point::of_score(element.score);
+        if self.reach.excludes(point) {
             return;
         }
-        let Some(distance_m) = shape.distance_within_m(centre, place) else { return };
+        let Some(distance_m) = shape.distance_within_m(centre, point) else { return };
         self.results.push(element.member(), element.score, distance_m);
-        if let Enough::Nearest(count) = self.enough
+        if let CollectLimit::Nearest(count) = self.limit
             && self.results.found.len() >= count.saturating_mul(2).max(16)
         {
             self.narrow(count);
@@ -247,6 +247,6 @@ impl<'t> Collector<'t> {
         self.results.keep_first(Order::Nearest, count);
         let distances = self.results.found.iter().map(|found| found.distance_m);
         let farthest_m = distances.fold(0.0, f64::max);
-        self.reach = Reach::of(self.target.centre, farthest_m);
+        self.reach = BoundingBox::of(self.target.center, farthest_m);
     }
 }

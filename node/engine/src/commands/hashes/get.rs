@@ -3,7 +3,7 @@
 use quoris_resp::Writer;
 
 use crate::command::{Args, Command, Run};
-use crate::commands::elements::{self, REPEATED, Repeated};
+use crate::commands::elements::{self, REPEAT_NOTE, RepeatGuard};
 use crate::context::ReadCx;
 use crate::error::Result;
 use crate::spec::{Flags, Group, KeyAccess, Spec, key, string};
@@ -21,7 +21,7 @@ pub(super) const HGET: Command = Command {
 pub(super) const HMGET: Command = Command {
     spec: Spec::new("hmget", Group::Hash, "2.0.0", "Returns the values of several fields.")
         .args(&[key("key"), string("field").multiple()])
-        .differs(REPEATED)
+        .differs(REPEAT_NOTE)
         .complexity("O(N) where N is the number of requested fields")
         .flags(Flags::FAST),
     run: Run::Read(hmget),
@@ -60,7 +60,7 @@ fn hget(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
 fn hmget(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     let fields = cx.fields(&cx.key(&args, 1))?;
     reply.array(args.len() - 2);
-    let mut repeated = Repeated::new(reply, cx.settings());
+    let mut repeated = RepeatGuard::new(reply, cx.settings());
     for field in args.from(2) {
         elements::write_or_null(reply, fields.and_then(|fields| fields.get(field)));
         repeated.check(reply, args.from(2))?;

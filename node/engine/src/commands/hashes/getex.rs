@@ -5,9 +5,9 @@ use quoris_resp::Writer;
 
 use super::{FIELDS, limits};
 use crate::command::{Args, Command, Run};
-use crate::commands::deadline_options::{Grammar, ONE_EXPIRY_OR_KEEPTTL, Options};
+use crate::commands::field_expiry_options::{Grammar, ONE_EXPIRY_OR_KEEPTTL, Options};
 use crate::commands::elements;
-use crate::commands::expiry_options::{LIFETIME_OR_KEEPTTL, LIFETIME_OR_PERSIST};
+use crate::commands::expiry_options::{EXPIRATION_OR_KEEPTTL, EXPIRATION_OR_PERSIST};
 use crate::context::{Expiry, WriteCx};
 use crate::effects::EventClass;
 use crate::error::{CommandError, Result};
@@ -25,7 +25,7 @@ pub(super) const HGETEX: Command = Command {
         "8.0.0",
         "Returns the values of fields and optionally changes their TTL.",
     )
-    .args(&[key("key").access(KeyAccess::UPDATE), LIFETIME_OR_PERSIST, FIELDS])
+    .args(&[key("key").access(KeyAccess::UPDATE), EXPIRATION_OR_PERSIST, FIELDS])
     .complexity("O(N) where N is the number of specified fields")
     .flags(Flags::FAST)
     .growth(Growth::Unknown),
@@ -44,7 +44,7 @@ pub(super) const HSETEX: Command = Command {
     .args(&[
         key("key").access(KeyAccess::MODIFY),
         one_of("condition", &[token("fnx", "FNX"), token("fxx", "FXX")]).optional(),
-        LIFETIME_OR_KEEPTTL,
+        EXPIRATION_OR_KEEPTTL,
         block(
             "fields",
             &[integer("numfields"), block("data", &[string("field"), string("value")]).multiple()],
@@ -59,21 +59,21 @@ pub(super) const HSETEX: Command = Command {
 fn hgetex(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     let (key, now_ms) = (cx.key(&args, 1), cx.now_ms());
     cx.get::<Hash>(&key)?;
-    let options = Options::parse(cx, &args, &GETTING)?;
+    let options = Options::parse(cx, &args, &HGETEX_GRAMMAR)?;
     let expiry = options.expiry.unwrap_or(Expiry::Keep);
-    let named = args.within(options.named);
-    if named.len() > 1
+    let requested = args.range(options.part_args);
+    if requested.len() > 1
         && let Some(hash) = cx.get::<Hash>(&key)?
     {
-        cx.check_transient(named.clone().filter_map(|it| hash.at(now_ms).get(it)).map(text_len))?;
+        cx.check_transient(requested.clone().filter_map(|it| hash.at(now_ms).get(it)).map(text_len))?;
     }
-    reply.array(named.len());
-    let Some(hash) = cx.hash_mut(&key, named.clone())? else {
-        named.for_each(|_| reply.null());
+    reply.array(requested.len());
+    let Some(hash) = cx.hash_mut(&key, requested.clone())? else {
+        requested.for_each(|_| reply.null());
         return Ok(());
     };
     let mut event = None;
-    for field in named {
+    for field in requested {
         let fields = hash.at(now_ms);
         elements::write_or_null(reply, fields.get(field));
         event = match (fields.deadline_ms(field), expiry) {
@@ -95,7 +95,7 @@ fn hgetex(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resul
     if let Some(event) = event {
         cx.changed(&key, EventClass::Hash, event);
         cx.remove_if_empty::<Hash>(&key);
-        cx.note_deadlines(&key);
+        cx.track_element_expiry(&key);
     }
     Ok(())
 }
@@ -103,10 +103,10 @@ fn hgetex(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resul
 const REPEATED: CommandError = CommandError::fixed("ERR FIELDS keyword specified multiple times");
 const BAD_COUNT: CommandError = CommandError::fixed("ERR invalid number of fields");
 
-const GETTING: Grammar = Grammar {
+const HGETEX_GRAMMAR: Grammar = Grammar {
     command: "hgetex",
-    parts: "fields",
-    words: 1,
+    keyword: "fields",
+    args_per_part: 1,
     existence: None,
     untimed: (
         "persist",
@@ -119,10 +119,10 @@ const GETTING: Grammar = Grammar {
     bad_count: BAD_COUNT,
 };
 
-const SETTING: Grammar = Grammar {
+const HSETEX_GRAMMAR: Grammar = Grammar {
     command: "hsetex",
-    parts: "fields",
-    words: 2,
+    keyword: "fields",
+    args_per_part: 2,
     existence: Some((
         ["fxx", "fnx"],
         CommandError::fixed("ERR Only one of FXX or FNX arguments can be specified"),
@@ -134,12 +134,12 @@ const SETTING: Grammar = Grammar {
 
 fn hsetex(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     let (limits, now_ms) = (limits(cx), cx.now_ms());
-    let options = Options::parse(cx, &args, &SETTING)?;
+    let options = Options::parse(cx, &args, &HSETEX_GRAMMAR)?;
     let key = cx.key(&args, 1);
-    let names = args.within(options.named.clone()).step_by(2);
+    let names = args.range(options.part_args.clone()).step_by(2);
     let hash = cx.hash_mut(&key, names.clone())?;
     let exists = |field| hash.as_ref().is_some_and(|hash| hash.at(now_ms).contains(field));
-    if options.exist.is_some_and(|wanted| names.clone().any(|field| exists(field) != wanted)) {
+    if options.exist.is_some_and(|must_exist| names.clone().any(|field| exists(field) != must_exist)) {
         reply.integer(0);
         return Ok(());
     }
@@ -148,10 +148,10 @@ fn hsetex(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resul
     let removes = matches!(expiry, Expiry::At(at_ms) if at_ms <= now_ms);
     // As in Redis 8.8, the fields are inserted before they are deleted, which can change the hash's
     // encoding.
-    let passes_through = cx.knows(REDIS_8_8);
+    let passes_through = cx.supports(REDIS_8_8);
     let hash = cx.get_or_new::<Hash>(&key)?;
-    hash.expect(names.len(), &limits);
-    for at in options.named.step_by(2) {
+    hash.prepare_for(names.len(), &limits);
+    for at in options.part_args.step_by(2) {
         if !removes || passes_through {
             hash.put(args.get(at), args.get(at + 1), expiry, &limits);
         }
@@ -164,7 +164,7 @@ fn hsetex(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resul
         cx.notify(EventClass::Hash, if removes { "hdel" } else { "hexpire" }, &key);
     }
     cx.remove_if_empty::<Hash>(&key);
-    cx.note_deadlines(&key);
+    cx.track_element_expiry(&key);
     reply.integer(1);
     Ok(())
 }

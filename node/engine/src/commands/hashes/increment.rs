@@ -56,7 +56,7 @@ fn hincrby(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resu
 
 fn hincrbyfloat(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     let increment = match Decimal::parse(args.get(3)).ok_or(NOT_FLOAT)? {
-        Decimal::Rough(value) if value.is_infinite() => return Err(INFINITE_INCREMENT),
+        Decimal::Approximate(value) if value.is_infinite() => return Err(INFINITE_INCREMENT),
         increment => increment,
     };
     let (limits, now_ms) = (limits(cx), cx.now_ms());

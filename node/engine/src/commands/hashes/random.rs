@@ -30,8 +30,8 @@ fn hrandfield(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result
     let Some(count) = args.try_get(2) else {
         let fields = cx.fields(&key)?.filter(|fields| !fields.is_empty());
         let field = fields.and_then(|fields| {
-            let drawn = cx.random_below(fields.len());
-            fields.at(core::iter::once(drawn)).next()
+            let index = cx.random_below(fields.len());
+            fields.at(core::iter::once(index)).next()
         });
         elements::write_or_null(reply, field.map(|(field, _)| field));
         return Ok(());
@@ -52,7 +52,7 @@ fn hrandfield(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result
     if count >= fields.len() as i64 {
         return write(reply, fields.iter(), fields.len(), with_values, usize::MAX);
     }
-    let (indexes, most) = if count < 0 {
+    let (indexes, max_bytes) = if count < 0 {
         let count = options::sample_count(count)?;
         if count * size_of::<usize>() > reply.remaining() {
             return Err(REPLY_TOO_LARGE);
@@ -61,10 +61,10 @@ fn hrandfield(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result
         (indexes, elements::repeated_bytes_max(cx.settings()))
     } else {
         let below = |bound| cx.random_below(bound);
-        (elements::draw(fields.len(), count as usize, below), usize::MAX)
+        (elements::sample_indexes(fields.len(), count as usize, below), usize::MAX)
     };
     let count = indexes.len();
-    write(reply, fields.at(indexes.into_iter()), count, with_values, most)
+    write(reply, fields.at(indexes.into_iter()), count, with_values, max_bytes)
 }
 
 /// Writes fields, optionally with values: as nested pairs in RESP3 and as a flat array in RESP2.
@@ -74,7 +74,7 @@ fn write<'a>(
     pairs: impl Iterator<Item = (Element<'a>, Element<'a>)>,
     count: usize,
     with_values: bool,
-    most: usize,
+    max_bytes: usize,
 ) -> Result {
     let start = reply.mark();
     let paired = with_values && reply.is_resp3();
@@ -87,7 +87,7 @@ fn write<'a>(
         if with_values {
             elements::write(reply, value);
         }
-        if elements::exceeds(reply, start, most) {
+        if elements::exceeds(reply, start, max_bytes) {
             return Err(OUT_OF_RANGE);
         }
     }

@@ -4,7 +4,7 @@ use quoris_resp::Writer;
 
 use super::FIELDS;
 use crate::command::{Args, Command, Run};
-use crate::commands::deadlines::parts;
+use crate::commands::field_expiry::first_part_index;
 use crate::commands::elements;
 use crate::context::WriteCx;
 use crate::effects::EventClass;
@@ -52,7 +52,7 @@ fn hdel(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result 
 fn hgetdel(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     let key = cx.key(&args, 1);
     cx.get::<Hash>(&key)?;
-    let first = parts::<Hash>(&args)?;
+    let first = first_part_index::<Hash>(&args)?;
     let now_ms = cx.now_ms();
     let mut hash = cx.hash_mut(&key, args.from(first))?;
     reply.array(args.len() - first);

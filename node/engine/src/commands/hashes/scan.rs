@@ -3,7 +3,7 @@
 use quoris_resp::Writer;
 
 use crate::command::{Args, Command, Run};
-use crate::commands::options::{self, Scan};
+use crate::commands::options::{self, ScanOptions};
 use crate::commands::{elements, scanning};
 use crate::context::ReadCx;
 use crate::error::Result;
@@ -26,17 +26,17 @@ pub(super) const HSCAN: Command = Command {
 fn hscan(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     let cursor = options::cursor(args.get(2))?;
     let Some(fields) = cx.fields(&cx.key(&args, 1))? else {
-        scanning::write_nothing(reply);
+        scanning::write_empty(reply);
         return Ok(());
     };
     let mut with_values = true;
-    let scan = Scan::parse_with(&args, 3, |word| {
+    let scan = ScanOptions::parse_with(&args, 3, |word| {
         let novalues = options::is(word, "novalues");
         with_values &= !novalues;
         novalues
     })?;
     let hash = fields.hash();
-    let (range, next) = elements::walk(cursor, scan.count, hash.len(), hash.is_compact());
+    let (range, next) = elements::scan_range(cursor, scan.count, hash.len(), hash.is_compact());
     let found = fields
         .between(range)
         .filter(|(field, _)| field.with_bytes(|text| scan.matches(text)))

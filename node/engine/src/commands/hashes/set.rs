@@ -63,7 +63,7 @@ fn set_all(cx: &mut WriteCx<'_>, args: &Args<'_>, name: &str) -> Result<usize> {
     let limits = limits(cx);
     let key = cx.key(args, 1);
     let hash = cx.hash_or_new(&key, args.from(2).step_by(2))?;
-    hash.expect((args.len() - 2) / 2, &limits);
+    hash.prepare_for((args.len() - 2) / 2, &limits);
     hash.reserve(args.from(2), &limits);
     let added = (2..args.len())
         .step_by(2)

@@ -2,7 +2,7 @@
 
 use super::FIELDS;
 use crate::command::{Command, Run};
-use crate::commands::deadlines::times;
+use crate::commands::field_expiry::reply_ttls;
 use crate::spec::{Flags, Group, KeyAccess, Spec, key};
 use crate::types::Hash;
 
@@ -14,7 +14,7 @@ pub(super) const HTTL: Command = Command {
         .complexity(COMPLEXITY)
         .flags(Flags::FAST),
     run: Run::Read(|cx, args, reply| {
-        times::<Hash>(cx, args, reply, |at, now| (at - now).div_ceil(1000))
+        reply_ttls::<Hash>(cx, args, reply, |at, now| (at - now).div_ceil(1000))
     }),
 };
 
@@ -25,7 +25,7 @@ pub(super) const HPTTL: Command = Command {
         .args(&[key("key").access(KeyAccess::READ), FIELDS])
         .complexity(COMPLEXITY)
         .flags(Flags::FAST),
-    run: Run::Read(|cx, args, reply| times::<Hash>(cx, args, reply, |at, now| at - now)),
+    run: Run::Read(|cx, args, reply| reply_ttls::<Hash>(cx, args, reply, |at, now| at - now)),
 };
 
 /// HEXPIRETIME key FIELDS numfields field [field …]
@@ -39,7 +39,7 @@ pub(super) const HEXPIRETIME: Command = Command {
     .args(&[key("key").access(KeyAccess::READ), FIELDS])
     .complexity(COMPLEXITY)
     .flags(Flags::FAST),
-    run: Run::Read(|cx, args, reply| times::<Hash>(cx, args, reply, |at, _| at.div_ceil(1000))),
+    run: Run::Read(|cx, args, reply| reply_ttls::<Hash>(cx, args, reply, |at, _| at.div_ceil(1000))),
 };
 
 /// HPEXPIRETIME key FIELDS numfields field [field …]
@@ -53,7 +53,7 @@ pub(super) const HPEXPIRETIME: Command = Command {
     .args(&[key("key").access(KeyAccess::READ), FIELDS])
     .complexity(COMPLEXITY)
     .flags(Flags::FAST),
-    run: Run::Read(|cx, args, reply| times::<Hash>(cx, args, reply, |at, _| at)),
+    run: Run::Read(|cx, args, reply| reply_ttls::<Hash>(cx, args, reply, |at, _| at)),
 };
 
 const COMPLEXITY: &str = "O(N) where N is the number of specified fields";

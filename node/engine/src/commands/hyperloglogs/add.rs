@@ -79,8 +79,8 @@ fn add_in_place(cx: &mut WriteCx<'_>, key: &Key<'_>, args: &Args<'_>) -> Result<
 fn pfmerge(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     let mut union = Union::default();
     let mut dense = false;
-    for word in 1..args.len() {
-        let Some(string) = cx.string(&cx.key(&args, word))? else { continue };
+    for key_index in 1..args.len() {
+        let Some(string) = cx.string(&cx.key(&args, key_index))? else { continue };
         let source = read(string)?;
         dense |= source.encoding() == RegisterEncoding::Dense;
         union.add(source)?;

@@ -34,7 +34,7 @@ pub(super) const PFCOUNT: Command = Command {
 pub(super) const CACHE_COUNT: Command = Command {
     spec: Spec::new("quoris.pfcount", Group::HyperLogLog, "0.1.0", "Caches the estimate.")
         .args(&[key("key").access(KeyAccess::UPDATE)])
-        .revision(REDIS_REPLAY)
+        .min_engine_version(REDIS_REPLAY)
         .flags(Flags::INTERNAL.or(Flags::NOSCRIPT)),
     run: Run::Write(cache_count),
 };
@@ -58,8 +58,8 @@ fn pfcount(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
         }
     } else {
         let mut union = Union::default();
-        for word in 1..args.len() {
-            if let Some(string) = cx.string(&cx.key(&args, word))? {
+        for index in 1..args.len() {
+            if let Some(string) = cx.string(&cx.key(&args, index))? {
                 union.add(read(string)?)?;
             }
         }

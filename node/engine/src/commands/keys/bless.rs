@@ -6,14 +6,14 @@ use alloc::vec::Vec;
 
 use quoris_resp::Writer;
 
-use super::walk::write_page;
+use super::scan::write_page;
 use crate::command::{Args, Command, Run};
 use crate::commands::options::{cursor, integer as parse_integer, is};
 use crate::context::{ReadCx, WriteCx};
 use crate::effects::EventClass;
 use crate::error::{NO_SUCH_KEY, Result, SYNTAX};
 use crate::spec::{Arg, Categories, Flags, Group, KeyAccess, Spec, integer, key, token};
-use crate::version::{FAITHFUL, NOT_YET};
+use crate::version::{VALKEY_9_1_COMPAT, UPGRADE_PENDING};
 
 /// BLESS CLEAR | GET | SCAN | SET
 pub(super) const BLESS: Command = Command {
@@ -31,7 +31,7 @@ const fn change(name: &'static str, summary: &'static str) -> Spec {
     Spec::new(name, Group::Generic, "8.12.0", summary)
         .sub_args(CHANGED)
         .categories(Categories::DANGEROUS)
-        .revision(FAITHFUL)
+        .min_engine_version(VALKEY_9_1_COMPAT)
 }
 
 /// BLESS CLEAR key NO-EVICT
@@ -69,24 +69,24 @@ const SET: Command = Command {
 };
 
 /// Number of keys that `BLESS SCAN` examines without a `COUNT` option.
-const LOOKS: usize = 1024;
+const DEFAULT_SCAN_COUNT: usize = 1024;
 
 fn check_flag(word: &[u8]) -> Result {
     if is(word, "no-evict") { Ok(()) } else { Err(SYNTAX) }
 }
 
 fn bless(cx: &mut WriteCx<'_>, args: &Args<'_>, reply: &mut Writer<'_>, blessed: bool) -> Result {
-    if !cx.knows(FAITHFUL) {
-        return Err(NOT_YET);
+    if !cx.supports(VALKEY_9_1_COMPAT) {
+        return Err(UPGRADE_PENDING);
     }
     check_flag(args.get(3))?;
     let key = cx.key(args, 2);
     cx.entry(&key).ok_or(NO_SUCH_KEY)?;
-    let is_news = cx.bless(&key, blessed);
-    if is_news {
+    let has_changed = cx.bless(&key, blessed);
+    if has_changed {
         cx.changed(&key, EventClass::Generic, if blessed { "bless" } else { "unbless" });
     }
-    reply.integer(i64::from(is_news));
+    reply.integer(i64::from(has_changed));
     Ok(())
 }
 
@@ -103,7 +103,7 @@ fn scan(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     let from = cursor(args.get(2))?;
     check_flag(args.get(3))?;
     let count = match args.len() {
-        4 => LOOKS,
+        4 => DEFAULT_SCAN_COUNT,
         6 if is(args.get(4), "count") => {
             let count = usize::try_from(parse_integer(args.get(5))?).ok();
             count.filter(|&count| count > 0).ok_or(SYNTAX)?

@@ -17,11 +17,11 @@ use alloc::vec::Vec;
 
 use quoris_resp::Writer;
 
-use super::walk::{Filter, slot_of_pattern};
+use super::scan::{Filter, slot_of_pattern};
 use crate::command::{Args, Command, Run};
 use crate::commands::options::{integer as parse_integer, is};
 use crate::context::ReadCx;
-use crate::error::{CommandError, INVALID_CURSOR, Result, SLOT_MOVES, SYNTAX};
+use crate::error::{CommandError, INVALID_CURSOR, Result, SLOT_MIGRATING, SYNTAX};
 use crate::slot::{SLOT_COUNT, Slot};
 use crate::spec::{Categories, Group, KeyAccess, KeySpec, Spec, integer, pattern, string};
 
@@ -67,15 +67,15 @@ fn tag(slot: u16) -> u32 {
     bits.fold(TAG_OF_0, |tag, (_, flipped)| tag ^ flipped)
 }
 
-fn beginning_of(slot: u16) -> String {
+fn slot_start_cursor(slot: u16) -> String {
     format!("0-{{{:06o}}}-0", tag(slot))
 }
 
 /// Splits a cursor into its layout ID and position.
-fn parts(cursor: &[u8]) -> Option<(&str, u64)> {
+fn parse_cursor(cursor: &[u8]) -> Option<(&str, u64)> {
     let (layout, rest) = str::from_utf8(cursor).ok()?.split_once("-{")?;
-    let (tag, place) = rest.split_once("}-")?;
-    if tag.is_empty() { None } else { Some((layout, place.parse().ok()?)) }
+    let (tag, position) = rest.split_once("}-")?;
+    if tag.is_empty() { None } else { Some((layout, position.parse().ok()?)) }
 }
 
 fn cluster_scan(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
@@ -113,36 +113,36 @@ fn step<'e>(
     let first = only.max(matching).unwrap_or(0);
     let last = only.into_iter().chain(matching).min().unwrap_or(SLOT_COUNT as u16 - 1);
     if cursor == b"0" {
-        return Ok((first <= last).then(|| beginning_of(first)));
+        return Ok((first <= last).then(|| slot_start_cursor(first)));
     }
-    let (layout, place) = parts(cursor).ok_or(INVALID_CURSOR)?;
+    let (layout, position) = parse_cursor(cursor).ok_or(INVALID_CURSOR)?;
     let slot = Slot::of_key(cursor);
     if only.is_some_and(|only| only != slot.number()) {
         return Err(OTHER_SLOT);
     }
     if !cx.keyspace().slots().serves(slot) {
-        return Err(SLOT_MOVES);
+        return Err(SLOT_MIGRATING);
     }
     if first > last || slot.number() > last {
         return Ok(None);
     }
     if slot.number() < first {
-        return Ok(Some(beginning_of(first)));
+        return Ok(Some(slot_start_cursor(first)));
     }
     // Positions are key hashes, so they are valid on every node with the same hash seed.
     let hasher = cx.keyspace().hasher();
-    let own = format!("{:08x}", hasher.hash(b"clusterscan") >> 32);
-    let from = if layout == own { place } else { 0 };
+    let local_layout = format!("{:08x}", hasher.hash(b"clusterscan") >> 32);
+    let from = if layout == local_layout { position } else { 0 };
     let mut left = filter.count;
     let next = cx.database().scan_slot(slot.index(), from, &mut left, hasher, &mut |entry| {
-        if filter.shows(entry) && cx.is_live(entry) {
+        if filter.matches(entry) && cx.is_live(entry) {
             found.push(entry.key());
         }
     });
     Ok(match next {
-        Some(place) => Some(format!("{own}-{{{:06o}}}-{place}", tag(slot.number()))),
+        Some(position) => Some(format!("{local_layout}-{{{:06o}}}-{position}", tag(slot.number()))),
         None if slot.number() == last => None,
-        None => Some(beginning_of(slot.number() + 1)),
+        None => Some(slot_start_cursor(slot.number() + 1)),
     })
 }
 
@@ -151,9 +151,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_slot_has_its_tag() {
+    fn tag_maps_to_its_slot() {
         for slot in 0..SLOT_COUNT as u16 {
-            let cursor = beginning_of(slot);
+            let cursor = slot_start_cursor(slot);
             assert_eq!(Slot::of_key(cursor.as_bytes()).number(), slot, "{cursor}");
         }
     }

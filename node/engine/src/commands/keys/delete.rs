@@ -4,7 +4,7 @@ use alloc::vec::Vec;
 
 use quoris_resp::Writer;
 
-use crate::ahead::AHEAD;
+use crate::prefetch::PREFETCH_BATCH;
 use crate::command::{Args, Command, Run};
 use crate::context::WriteCx;
 use crate::effects::EventClass;
@@ -63,8 +63,8 @@ pub(super) const EVICT: Command = Command {
 
 fn del(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     let mut removed = 0;
-    for word in 1..args.len() {
-        let key = cx.key(&args, word);
+    for index in 1..args.len() {
+        let key = cx.key(&args, index);
         if cx.remove(&key) {
             cx.changed(&key, EventClass::Generic, "del");
             removed += 1;
@@ -76,15 +76,15 @@ fn del(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
 
 fn expire_now(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     let mut removed = 0;
-    for word in 1..args.len() {
-        let key = cx.key(&args, word);
+    for index in 1..args.len() {
+        let key = cx.key(&args, index);
         if !cx.serves(&key) {
             continue;
         }
         let is_gone = cx.delete_if_expired(&key);
         let parts = !is_gone
-            && (cx.expire_parts::<Hash>(&key, core::iter::empty(), PARTS_MAX) > 0
-                || cx.expire_parts::<Set>(&key, core::iter::empty(), PARTS_MAX) > 0);
+            && (cx.expire_elements::<Hash>(&key, core::iter::empty(), PARTS_MAX) > 0
+                || cx.expire_elements::<Set>(&key, core::iter::empty(), PARTS_MAX) > 0);
         removed += usize::from(is_gone || parts);
     }
     reply.count(removed);
@@ -93,10 +93,10 @@ fn expire_now(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> R
 
 fn evict(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     let (mut removed, mut keys) = (0, Vec::new());
-    for first in (1..args.len()).step_by(AHEAD) {
-        let words = first..args.len().min(first + AHEAD);
+    for first in (1..args.len()).step_by(PREFETCH_BATCH) {
+        let indexes = first..args.len().min(first + PREFETCH_BATCH);
         keys.clear();
-        keys.extend(words.map(|word| cx.key(&args, word)));
+        keys.extend(indexes.map(|index| cx.key(&args, index)));
         cx.prefetch(&keys);
         for key in &keys {
             if cx.serves(key) && !cx.is_blessed(key) && cx.remove(key) {

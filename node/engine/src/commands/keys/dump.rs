@@ -10,11 +10,11 @@ use crate::context::{Expiry, ReadCx, WriteCx};
 use crate::effects::EventClass;
 use crate::error::{CommandError, OUT_OF_MEMORY, Result, SYNTAX};
 use crate::growth::Growth;
-use crate::keyspace::{Key, Rebuild, Value};
+use crate::keyspace::{Key, ValueBuilder, Value};
 use crate::rdb::{self, RdbError};
 use crate::spec::{Categories, Flags, Group, KeyAccess, Spec, integer, key, string, token};
 use crate::types::Hash;
-use crate::version::{BACKUP_COMMANDS, NOT_YET, RESOURCE_LIMITS};
+use crate::version::{BACKUP_COMMANDS, UPGRADE_PENDING, RESOURCE_LIMITS};
 
 /// DUMP key
 pub(super) const DUMP: Command = Command {
@@ -81,7 +81,7 @@ pub(super) const RESTORE_CHUNKS: Command = Command {
     ])
     .differs("Not in Redis: `cluster-cli restore` and `import` use it for large values.")
     .categories(Categories::DANGEROUS)
-    .revision(BACKUP_COMMANDS)
+    .min_engine_version(BACKUP_COMMANDS)
     .complexity("O(N) where N is the size of the payload.")
     .growth(Growth::Unknown),
     run: Run::Write(restore_chunks),
@@ -94,7 +94,7 @@ const INVALID_IDLETIME: CommandError =
     CommandError::fixed("ERR Invalid IDLETIME value, must be >= 0");
 const INVALID_FREQ: CommandError =
     CommandError::fixed("ERR Invalid FREQ value, must be >= 0 and <= 255");
-const FOREIGN: CommandError = CommandError::fixed("ERR DUMP payload version or checksum are wrong");
+const BAD_VERSION_OR_CHECKSUM: CommandError = CommandError::fixed("ERR DUMP payload version or checksum are wrong");
 const BAD_DATA: CommandError = CommandError::fixed("ERR Bad data format");
 
 fn dump(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
@@ -153,8 +153,8 @@ fn restore(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resu
 }
 
 fn restore_chunks(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    if !cx.knows(BACKUP_COMMANDS) {
-        return Err(NOT_YET);
+    if !cx.supports(BACKUP_COMMANDS) {
+        return Err(UPGRADE_PENDING);
     }
     let options = Options::parse(&args)?;
     let (key, chunks_key) = (cx.key(&args, 1), cx.key(&args, 3));
@@ -177,14 +177,14 @@ fn restore_chunks(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) 
 }
 
 fn decode(cx: &mut WriteCx<'_>, payload: &[u8]) -> Result<rdb::Loaded> {
-    let rebuild = Rebuild::new(cx.hasher());
+    let rebuild = ValueBuilder::new(cx.hasher());
     let loaded = rdb::restore(payload, &rebuild, cx.budget());
     let (loaded, expanded) = loaded.map_err(|error| match error {
         RdbError::TooLarge => OUT_OF_MEMORY,
-        RdbError::Version(_) | RdbError::Checksum => FOREIGN,
+        RdbError::Version(_) | RdbError::Checksum => BAD_VERSION_OR_CHECKSUM,
         _ => BAD_DATA,
     })?;
-    if matches!(&loaded.value, Value::Stream(stream) if !cx.knows(RESOURCE_LIMITS) && stream.is_irregular())
+    if matches!(&loaded.value, Value::Stream(stream) if !cx.supports(RESOURCE_LIMITS) && stream.is_irregular())
     {
         return Err(BAD_DATA);
     }
@@ -204,8 +204,8 @@ fn store(cx: &mut WriteCx<'_>, key: &Key<'_>, loaded: rdb::Loaded, ttl: u64, opt
         }
         return;
     }
-    cx.put_anew(key, loaded.value, expiry);
+    cx.put_as_new(key, loaded.value, expiry);
     cx.mark_raw(key, loaded.raw);
-    cx.mark_used(key, options.idle_seconds, options.frequency);
+    cx.set_lru_or_lfu(key, options.idle_seconds, options.frequency);
     cx.changed(key, EventClass::Generic, "restore");
 }

@@ -37,12 +37,12 @@ pub(super) const TYPE: Command = Command {
 
 /// A key that is listed twice is counted twice.
 fn exists(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    reply.count((1..args.len()).filter(|&word| cx.peek(&cx.key(&args, word)).is_some()).count());
+    reply.count((1..args.len()).filter(|&index| cx.peek(&cx.key(&args, index)).is_some()).count());
     Ok(())
 }
 
 fn touch(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    reply.count((1..args.len()).filter(|&word| cx.entry(&cx.key(&args, word)).is_some()).count());
+    reply.count((1..args.len()).filter(|&index| cx.entry(&cx.key(&args, index)).is_some()).count());
     Ok(())
 }
 

@@ -73,41 +73,41 @@ const GT_WITH_LT: CommandError =
 #[derive(Clone, Copy, Default)]
 #[allow(clippy::struct_excessive_bools, reason = "one field per command option")]
 struct Conditions {
-    none_before: bool,
-    some_before: bool,
-    later: bool,
-    earlier: bool,
+    nx: bool,
+    xx: bool,
+    gt: bool,
+    lt: bool,
 }
 
 impl Conditions {
     fn parse(args: &Args<'_>) -> Result<Conditions> {
-        let mut wanted = Conditions::default();
+        let mut conditions = Conditions::default();
         for word in args.from(3) {
             if is(word, "nx") {
-                wanted.none_before = true;
+                conditions.nx = true;
             } else if is(word, "xx") {
-                wanted.some_before = true;
+                conditions.xx = true;
             } else if is(word, "gt") {
-                wanted.later = true;
+                conditions.gt = true;
             } else if is(word, "lt") {
-                wanted.earlier = true;
+                conditions.lt = true;
             } else {
                 let word = String::from_utf8_lossy(word);
                 return Err(CommandError::text(format!("ERR Unsupported option {word}")));
             }
         }
-        if wanted.none_before && (wanted.some_before || wanted.later || wanted.earlier) {
+        if conditions.nx && (conditions.xx || conditions.gt || conditions.lt) {
             return Err(NX_WITH_OTHERS);
         }
-        if wanted.later && wanted.earlier { Err(GT_WITH_LT) } else { Ok(wanted) }
+        if conditions.gt && conditions.lt { Err(GT_WITH_LT) } else { Ok(conditions) }
     }
 
     /// A key without a TTL is treated as expiring later than any other.
     fn hold(self, old: Option<u64>, new: i64) -> bool {
-        !(self.none_before && old.is_some()
-            || self.some_before && old.is_none()
-            || self.later && old.is_none_or(|old| new <= old as i64)
-            || self.earlier && old.is_some_and(|old| new >= old as i64))
+        !(self.nx && old.is_some()
+            || self.xx && old.is_none()
+            || self.gt && old.is_none_or(|old| new <= old as i64)
+            || self.lt && old.is_some_and(|old| new >= old as i64))
     }
 }
 
@@ -118,12 +118,12 @@ fn expire(
     unit: TimeUnit,
     name: &str,
 ) -> Result {
-    let wanted = Conditions::parse(&args)?;
+    let conditions = Conditions::parse(&args)?;
     let value = parse_integer(args.get(2))?;
     let at_ms =
         unit.at_ms(value, cx.stamp_ms()).ok_or_else(|| CommandError::invalid_expire(name))?;
     let key = cx.key(&args, 1);
-    let holds = cx.entry(&key).is_some_and(|entry| wanted.hold(entry.expire_at_ms(), at_ms));
+    let holds = cx.entry(&key).is_some_and(|entry| conditions.hold(entry.expire_at_ms(), at_ms));
     if holds {
         set(cx, &key, at_ms);
     }

@@ -8,23 +8,23 @@ use crate::command::{Args, Command, Run};
 use crate::commands::options::{int32, is};
 use crate::context::WriteCx;
 use crate::effects::EventClass;
-use crate::error::{CommandError, DB_OUT_OF_RANGE, Result, SLOT_MOVES, SYNTAX};
+use crate::error::{CommandError, DB_OUT_OF_RANGE, Result, SLOT_MIGRATING, SYNTAX};
 use crate::slot::Slot;
 use crate::spec::{Arg, Categories, Flags, Group, Spec, integer, one_of, token};
-use crate::version::{FAITHFUL, NOT_YET};
+use crate::version::{VALKEY_9_1_COMPAT, UPGRADE_PENDING};
 
 /// The optional `ASYNC | SYNC` argument of the flush commands.
 pub const MODE: Arg =
     one_of("flush-type", &[token("async", "ASYNC"), token("sync", "SYNC")]).optional();
 
-const OF_KEYSPACE: Categories = Categories::KEYSPACE.or(Categories::DANGEROUS);
+const CATEGORIES: Categories = Categories::KEYSPACE.or(Categories::DANGEROUS);
 
 /// FLUSHDB [ASYNC | SYNC]
 pub(super) const FLUSHDB: Command = Command {
     spec: Spec::new("flushdb", Group::Server, "1.0.0", "Removes all keys of the database.")
         .tips(&["request_policy:all_shards", "response_policy:all_succeeded"])
         .args(&[MODE])
-        .categories(OF_KEYSPACE)
+        .categories(CATEGORIES)
         .complexity("O(N) where N is the number of keys in the selected database"),
     run: Run::Write(flushdb),
 };
@@ -34,7 +34,7 @@ pub(super) const FLUSHALL: Command = Command {
     spec: Spec::new("flushall", Group::Server, "1.0.0", "Removes all keys of all databases.")
         .tips(&["request_policy:all_shards", "response_policy:all_succeeded"])
         .args(&[MODE])
-        .categories(OF_KEYSPACE)
+        .categories(CATEGORIES)
         .complexity("O(N) where N is the total number of keys in all databases"),
     run: Run::Write(flushall),
 };
@@ -54,12 +54,12 @@ pub(super) const SWAPDB: Command = Command {
     spec: Spec::new("swapdb", Group::Server, "4.0.0", "Swaps two databases.")
         .args(&[integer("index1"), integer("index2")])
         .flags(Flags::FAST)
-        .categories(OF_KEYSPACE),
+        .categories(CATEGORIES),
     run: Run::Write(swapdb),
 };
 
 const FIRST_INVALID: CommandError = CommandError::fixed("ERR invalid first DB index");
-const SLOTS_MOVE: CommandError =
+const SWAP_DURING_MIGRATION: CommandError =
     CommandError::fixed("ERR databases cannot be swapped while slots are migrating to or from this shard");
 const NO_SLOT: CommandError = CommandError::fixed("ERR Invalid or out of range slot");
 const SECOND_INVALID: CommandError = CommandError::fixed("ERR invalid second DB index");
@@ -69,20 +69,20 @@ const SECOND_INVALID: CommandError = CommandError::fixed("ERR invalid second DB 
 ///
 /// # Errors
 /// Returns a syntax error for any other or additional argument.
-pub fn check_mode(args: &Args<'_>, words: usize) -> Result {
-    let known = args.from(words).all(|word| is(word, "async") || is(word, "sync"));
-    if known && args.len() <= words + 1 { Ok(()) } else { Err(SYNTAX) }
+pub fn check_mode(args: &Args<'_>, mode_index: usize) -> Result {
+    let known = args.from(mode_index).all(|arg| is(arg, "async") || is(arg, "sync"));
+    if known && args.len() <= mode_index + 1 { Ok(()) } else { Err(SYNTAX) }
 }
 
 /// Rejects a flush while any slot is sealed. Its keys may already have been sent to the target, so
 /// the client must wait until the slot's owner is decided.
-fn check_slots(cx: &mut WriteCx<'_>) -> Result {
-    if cx.keyspace_mut().is_any_sealed() { Err(SLOT_MOVES) } else { Ok(()) }
+fn check_no_sealed_slots(cx: &mut WriteCx<'_>) -> Result {
+    if cx.keyspace_mut().is_any_sealed() { Err(SLOT_MIGRATING) } else { Ok(()) }
 }
 
 fn flushdb(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     check_mode(&args, 1)?;
-    check_slots(cx)?;
+    check_no_sealed_slots(cx)?;
     let db = cx.db();
     cx.flush(db);
     cx.flushed(Some(db));
@@ -92,7 +92,7 @@ fn flushdb(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resu
 
 fn flushall(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     check_mode(&args, 1)?;
-    check_slots(cx)?;
+    check_no_sealed_slots(cx)?;
     (0..cx.keyspace_mut().database_count()).for_each(|db| cx.flush(db));
     cx.flushed(None);
     reply.ok();
@@ -100,13 +100,13 @@ fn flushall(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Res
 }
 
 fn flush_slot(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    if !cx.knows(FAITHFUL) {
-        return Err(NOT_YET);
+    if !cx.supports(VALKEY_9_1_COMPAT) {
+        return Err(UPGRADE_PENDING);
     }
     let number = parse_i64(args.get(1)).and_then(|number| u16::try_from(number).ok());
     let slot = number.and_then(Slot::new).ok_or(NO_SLOT)?;
     if !cx.keyspace_mut().slots().serves(slot) {
-        return Err(SLOT_MOVES);
+        return Err(SLOT_MIGRATING);
     }
     for db in 0..cx.keyspace_mut().database_count() {
         let cx = &mut cx.in_database(db);
@@ -131,8 +131,8 @@ fn swapdb(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resul
     };
     let (one, other) = (number(one)?, number(other)?);
     if one != other {
-        if cx.keyspace_mut().is_any_moving() {
-            return Err(SLOTS_MOVE);
+        if cx.keyspace_mut().is_any_migrating() {
+            return Err(SWAP_DURING_MIGRATION);
         }
         cx.keyspace_mut().swap(one, other);
         cx.flushed(Some(one));

@@ -3,7 +3,7 @@
 mod bless;
 mod cluster_scan;
 mod delete;
-mod departed;
+mod migrated;
 mod dump;
 mod exists;
 mod expire;
@@ -12,7 +12,7 @@ mod object;
 mod rename;
 mod sort;
 mod ttl;
-mod walk;
+mod scan;
 
 pub use self::flush::{MODE as FLUSH_MODE, check_mode as check_flush_mode};
 pub use self::sort::{check_slots, reads_by_pattern};
@@ -22,9 +22,9 @@ pub(super) const COMMANDS: &[Command] = &[
     bless::BLESS,
     cluster_scan::CLUSTERSCAN,
     rename::COPY,
-    walk::DBSIZE,
+    scan::DBSIZE,
     delete::DEL,
-    departed::DEPARTED,
+    migrated::DELETE_MIGRATED,
     dump::DUMP,
     exists::EXISTS,
     expire::EXPIRE,
@@ -33,7 +33,7 @@ pub(super) const COMMANDS: &[Command] = &[
     flush::FLUSHALL,
     flush::FLUSHDB,
     flush::FLUSH_SLOT,
-    walk::KEYS,
+    scan::KEYS,
     rename::MOVE,
     object::OBJECT,
     expire::PERSIST,
@@ -43,13 +43,13 @@ pub(super) const COMMANDS: &[Command] = &[
     ttl::PTTL,
     delete::EXPIRE_NOW,
     delete::EVICT,
-    walk::RANDOMKEY,
+    scan::RANDOMKEY,
     rename::RENAME,
     rename::RENAMENX,
     dump::RESTORE,
     dump::RESTORE_ASKING,
     dump::RESTORE_CHUNKS,
-    walk::SCAN,
+    scan::SCAN,
     sort::SORT,
     sort::SORT_RO,
     flush::SWAPDB,

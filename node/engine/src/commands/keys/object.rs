@@ -3,7 +3,7 @@
 use quoris_resp::Writer;
 
 use crate::command::{Args, Command, Run};
-use crate::commands::helping;
+use crate::commands::help;
 use crate::context::ReadCx;
 use crate::error::{CommandError, Result};
 use crate::keyspace::Entry;
@@ -63,7 +63,7 @@ const NOT_LRU: CommandError = CommandError::fixed(
      switching between policies at runtime LRU and LFU data will take some time to adjust.",
 );
 
-const TEXT: &[&str] = &[
+const HELP_TEXT: &[&str] = &[
     "OBJECT <subcommand> [<arg> [value] [opt] ...]. Subcommands are:",
     "ENCODING <key>",
     "    Return the kind of internal representation used in order to store the value",
@@ -82,11 +82,11 @@ const TEXT: &[&str] = &[
 ];
 
 fn help(_: &ReadCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    helping::write(reply, TEXT)
+    help::write(reply, HELP_TEXT)
 }
 
 /// Calls `show` with the key's entry, or replies with null if the key does not exist.
-fn about(
+fn with_entry(
     cx: &ReadCx<'_>,
     args: &Args<'_>,
     reply: &mut Writer<'_>,
@@ -100,21 +100,21 @@ fn about(
 }
 
 fn encoding(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    about(cx, &args, reply, |entry, reply| {
+    with_entry(cx, &args, reply, |entry, reply| {
         reply.bulk(entry.encoding().as_bytes());
         Ok(())
     })
 }
 
 fn refcount(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    about(cx, &args, reply, |_, reply| {
+    with_entry(cx, &args, reply, |_, reply| {
         reply.integer(1);
         Ok(())
     })
 }
 
 fn freq(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    about(cx, &args, reply, |entry, reply| {
+    with_entry(cx, &args, reply, |entry, reply| {
         if !cx.settings().track_frequency {
             return Err(NOT_LFU);
         }
@@ -124,7 +124,7 @@ fn freq(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
 }
 
 fn idletime(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    about(cx, &args, reply, |entry, reply| {
+    with_entry(cx, &args, reply, |entry, reply| {
         if cx.settings().track_frequency {
             return Err(NOT_LRU);
         }

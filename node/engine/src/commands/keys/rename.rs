@@ -53,7 +53,7 @@ fn rename(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resul
     let (from, to) = (cx.key(&args, 1), cx.key(&args, 2));
     cx.entry(&from).ok_or(NO_SUCH_KEY)?;
     if from.bytes != to.bytes {
-        give_name(cx, &from, &to);
+        rename_key(cx, &from, &to);
     }
     reply.ok();
     Ok(())
@@ -64,16 +64,16 @@ fn renamenx(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Res
     cx.entry(&from).ok_or(NO_SUCH_KEY)?;
     let free = cx.entry(&to).is_none();
     if free {
-        give_name(cx, &from, &to);
+        rename_key(cx, &from, &to);
     }
     reply.integer(i64::from(free));
     Ok(())
 }
 
-fn give_name(cx: &mut WriteCx<'_>, from: &Key<'_>, to: &Key<'_>) {
+fn rename_key(cx: &mut WriteCx<'_>, from: &Key<'_>, to: &Key<'_>) {
     let entry = cx.take(from).expect("the caller checked that the key exists");
     let (expiry, raw, blessed) = (expiry_of(&entry), entry.is_raw(), entry.is_blessed());
-    cx.put_anew(to, entry.into_value(), expiry);
+    cx.put_as_new(to, entry.into_value(), expiry);
     cx.mark_raw(to, raw);
     cx.bless(to, blessed);
     cx.changed(from, EventClass::Generic, "rename_from");
@@ -115,7 +115,7 @@ fn copy(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result 
     let raw = cx.entry(&from).is_some_and(Entry::is_raw);
     let blessed = cx.entry(&from).is_some_and(Entry::is_blessed);
     let mut target = cx.in_database(db);
-    target.put_anew(&to, value, expiry);
+    target.put_as_new(&to, value, expiry);
     target.mark_raw(&to, raw);
     target.bless(&to, blessed);
     target.changed(&to, EventClass::Generic, "copy_to");

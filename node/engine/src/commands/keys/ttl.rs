@@ -14,7 +14,7 @@ pub(super) const TTL: Command = Command {
         .tips(&["nondeterministic_output"])
         .args(&[key("key").access(KeyAccess::READ)])
         .flags(Flags::FAST),
-    run: Run::Read(|cx, args, reply| answer(cx, args, reply, |at, now| (at - now + 500) / 1000)),
+    run: Run::Read(|cx, args, reply| reply_ttl(cx, args, reply, |at, now| (at - now + 500) / 1000)),
 };
 
 /// PTTL key
@@ -23,7 +23,7 @@ pub(super) const PTTL: Command = Command {
         .tips(&["nondeterministic_output"])
         .args(&[key("key").access(KeyAccess::READ)])
         .flags(Flags::FAST),
-    run: Run::Read(|cx, args, reply| answer(cx, args, reply, |at, now| at - now)),
+    run: Run::Read(|cx, args, reply| reply_ttl(cx, args, reply, |at, now| at - now)),
 };
 
 /// EXPIRETIME key
@@ -31,7 +31,7 @@ pub(super) const EXPIRETIME: Command = Command {
     spec: Spec::new("expiretime", Group::Generic, "7.0.0", "Returns the expiration time of a key as a Unix timestamp in seconds.")
         .args(&[key("key").access(KeyAccess::READ)])
         .flags(Flags::FAST),
-    run: Run::Read(|cx, args, reply| answer(cx, args, reply, |at, _| (at + 500) / 1000)),
+    run: Run::Read(|cx, args, reply| reply_ttl(cx, args, reply, |at, _| (at + 500) / 1000)),
 };
 
 /// PEXPIRETIME key
@@ -39,22 +39,22 @@ pub(super) const PEXPIRETIME: Command = Command {
     spec: Spec::new("pexpiretime", Group::Generic, "7.0.0", "Returns the expiration time of a key as a Unix timestamp in milliseconds.")
         .args(&[key("key").access(KeyAccess::READ)])
         .flags(Flags::FAST),
-    run: Run::Read(|cx, args, reply| answer(cx, args, reply, |at, _| at)),
+    run: Run::Read(|cx, args, reply| reply_ttl(cx, args, reply, |at, _| at)),
 };
 
 /// Replies -2 if the key is missing, -1 if it has no TTL, and otherwise
 /// `convert(expire_at_ms, now_ms)`.
-fn answer(
+fn reply_ttl(
     cx: &ReadCx<'_>,
     args: Args<'_>,
     reply: &mut Writer<'_>,
-    shown: fn(u64, u64) -> u64,
+    convert: fn(u64, u64) -> u64,
 ) -> Result {
     let entry = cx.peek(&cx.key(&args, 1));
     reply.integer(match entry.map(Entry::expire_at_ms) {
         None => -2,
         Some(None) => -1,
-        Some(Some(at_ms)) => shown(at_ms, cx.now_before(at_ms)) as i64,
+        Some(Some(at_ms)) => convert(at_ms, cx.now_before(at_ms)) as i64,
     });
     Ok(())
 }

@@ -7,13 +7,13 @@ use super::pop::{pop_first, take};
 use super::rotate::rotate;
 use crate::command::{Args, Command, Run};
 use crate::commands::blocking;
-use crate::commands::popping::{self, Wanted};
+use crate::commands::popping::{self, MultiPopArgs};
 use crate::context::WriteCx;
 use crate::error::Result;
 use crate::spec::{Arg, Flags, Group, KeyAccess, Spec, double, integer, key, one_of, token};
 use crate::types::{End, List};
 
-const WAITS: Flags = Flags::BLOCKING;
+const FLAGS: Flags = Flags::BLOCKING;
 const SIDES: &[Arg] = &[token("left", "LEFT"), token("right", "RIGHT")];
 
 /// BLPOP key [key …] timeout
@@ -21,7 +21,7 @@ pub(super) const BLPOP: Command = Command {
     spec: Spec::new("blpop", Group::List, "2.0.0", "Removes and returns the first element of a list, blocking until one is available.")
         .args(&[key("key").multiple().access(KeyAccess::TAKE), double("timeout")])
         .complexity("O(N) where N is the number of provided keys.")
-        .flags(WAITS),
+        .flags(FLAGS),
     run: Run::Write(blpop),
 };
 
@@ -30,7 +30,7 @@ pub(super) const BRPOP: Command = Command {
     spec: Spec::new("brpop", Group::List, "2.0.0", "Removes and returns the last element of a list, blocking until one is available.")
         .args(&[key("key").multiple().access(KeyAccess::TAKE), double("timeout")])
         .complexity("O(N) where N is the number of provided keys.")
-        .flags(WAITS),
+        .flags(FLAGS),
     run: Run::Write(brpop),
 };
 
@@ -59,7 +59,7 @@ pub(super) const BLMOVE: Command = Command {
             one_of("whereto", SIDES),
             double("timeout"),
         ])
-        .flags(WAITS.or(Flags::DENYOOM)),
+        .flags(FLAGS.or(Flags::DENYOOM)),
     run: Run::Write(blmove),
 };
 
@@ -72,7 +72,7 @@ pub(super) const BRPOPLPUSH: Command = Command {
             key("destination").access(KeyAccess::INSERT),
             double("timeout"),
         ])
-        .flags(WAITS.or(Flags::DENYOOM)),
+        .flags(FLAGS.or(Flags::DENYOOM)),
     run: Run::Write(brpoplpush),
 };
 
@@ -85,7 +85,7 @@ fn brpop(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result
 }
 
 fn pop(cx: &mut WriteCx<'_>, args: &Args<'_>, reply: &mut Writer<'_>, end: End) -> Result {
-    popping::first_or_wait(cx, args, reply, |cx, key, reply| {
+    popping::pop_first_or_block(cx, args, reply, |cx, key, reply| {
         take(cx, key, (end, 1), reply, |reply, _| {
             reply.array(2);
             reply.bulk(key.bytes);
@@ -94,8 +94,8 @@ fn pop(cx: &mut WriteCx<'_>, args: &Args<'_>, reply: &mut Writer<'_>, end: End) 
 }
 
 fn blmpop(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    let wanted = Wanted::parse(&args, 2, parse_end)?;
-    popping::some_or_wait(cx, &args, |cx| pop_first(cx, &args, &wanted, reply))
+    let request = MultiPopArgs::parse(&args, 2, parse_end)?;
+    popping::multi_pop_or_block(cx, &args, |cx| pop_first(cx, &args, &request, reply))
 }
 
 fn blmove(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
@@ -120,7 +120,7 @@ fn move_one(
 ) -> Result {
     let source = cx.key(args, 1);
     if !matches!(cx.get::<List>(&source), Ok(Some(_))) {
-        cx.found_nothing();
+        cx.mark_would_block();
     }
     rotate(cx, args, reply, from, to)
 }

@@ -2,7 +2,7 @@
 
 use quoris_resp::Writer;
 
-use super::{removed, resolve, resolve_range};
+use super::{finish_removal, resolve, resolve_range};
 use crate::command::{Args, Command, Run};
 use crate::commands::options;
 use crate::context::WriteCx;
@@ -57,16 +57,16 @@ fn lset(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result 
     let list = cx.get_mut::<List>(&key)?.ok_or(NO_SUCH_KEY)?;
     let index = options::integer(args.get(2))?;
     let index = resolve(index, list.len()).ok_or(INDEX_OUT_OF_RANGE)?;
-    list.expect(args.from(3), limits);
+    list.prepare_for(args.from(3), limits);
     list.replace(index, args.get(3));
-    list.settle(limits);
+    list.compact_if_small(limits);
     cx.changed(&key, EventClass::List, "lset");
     reply.ok();
     Ok(())
 }
 
 fn linsert(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    let behind = match args.get(2) {
+    let after = match args.get(2) {
         word if options::is(word, "after") => 1,
         word if options::is(word, "before") => 0,
         _ => return Err(SYNTAX),
@@ -82,8 +82,8 @@ fn linsert(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resu
         reply.integer(-1);
         return Ok(());
     };
-    list.expect(args.from(4), limits);
-    list.insert(pivot + behind, args.get(4));
+    list.prepare_for(args.from(4), limits);
+    list.insert(pivot + after, args.get(4));
     reply.count(list.len());
     cx.changed(&key, EventClass::List, "linsert");
     Ok(())
@@ -91,20 +91,20 @@ fn linsert(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resu
 
 fn lrem(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     let count = match args.get(2) {
-        text if cx.knows(REDIS_8_8) => options::signed(text)?,
+        text if cx.supports(REDIS_8_8) => options::signed(text)?,
         text => options::integer(text)?,
     };
     let key = cx.key(&args, 1);
-    let most = if count == 0 { usize::MAX } else { count.unsigned_abs() as usize };
+    let max_count = if count == 0 { usize::MAX } else { count.unsigned_abs() as usize };
     let from = if count < 0 { End::Back } else { End::Front };
     let Some(list) = cx.get_mut::<List>(&key)? else {
         reply.count(0);
         return Ok(());
     };
-    let (gone, chunks) = list.remove_equal(args.get(3), most, from);
+    let (removed_count, chunks) = list.remove_equal(args.get(3), max_count, from);
     cx.discard(chunks);
-    reply.count(gone);
-    if gone == 0 { Ok(()) } else { removed(cx, &key, "lrem") }
+    reply.count(removed_count);
+    if removed_count == 0 { Ok(()) } else { finish_removal(cx, &key, "lrem") }
 }
 
 fn ltrim(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
@@ -114,9 +114,9 @@ fn ltrim(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result
     let Some(list) = cx.get_mut::<List>(&key)? else { return Ok(()) };
     let (start, count) = resolve_range(start, stop, list.len());
     let end = start + count;
-    let behind = list.remove(end, list.len() - end);
+    let after = list.remove(end, list.len() - end);
     let before = list.remove(0, if count == 0 { list.len() } else { start });
-    cx.discard(behind);
+    cx.discard(after);
     cx.discard(before);
-    removed(cx, &key, "ltrim")
+    finish_removal(cx, &key, "ltrim")
 }

@@ -93,7 +93,7 @@ fn push<'a>(
 ) -> Result<usize> {
     let limits = ListLimits::new(cx.settings());
     let list = cx.get_or_new::<List>(key)?;
-    list.expect(elements.clone(), limits);
+    list.prepare_for(elements.clone(), limits);
     elements.for_each(|element| list.push(end, element));
     let len = list.len();
     cx.changed(key, EventClass::List, push_event(end));
@@ -102,17 +102,17 @@ fn push<'a>(
 
 /// Finishes a removal: updates the encoding, publishes `event`, and deletes the key if the list is
 /// empty.
-fn removed(cx: &mut WriteCx<'_>, key: &Key<'_>, event: &'static str) -> Result {
+fn finish_removal(cx: &mut WriteCx<'_>, key: &Key<'_>, event: &'static str) -> Result {
     let limits = ListLimits::new(cx.settings());
     let emptied = cx.get_mut::<List>(key)?.is_some_and(|list| {
-        list.settle(limits);
+        list.compact_if_small(limits);
         list.is_empty()
     });
-    announce_removal(cx, key, event, emptied);
+    notify_removal(cx, key, event, emptied);
     Ok(())
 }
 
-fn announce_removal(cx: &mut WriteCx<'_>, key: &Key<'_>, event: &'static str, emptied: bool) {
+fn notify_removal(cx: &mut WriteCx<'_>, key: &Key<'_>, event: &'static str, emptied: bool) {
     cx.changed(key, EventClass::List, event);
     if emptied {
         cx.remove_emptied(key);

@@ -4,7 +4,7 @@ use alloc::vec::Vec;
 
 use quoris_resp::Writer;
 
-use super::{parse_end, pop_event, push, removed};
+use super::{parse_end, pop_event, push, finish_removal};
 use crate::command::{Args, Command, Run};
 use crate::commands::{blocking, options};
 use crate::context::WriteCx;
@@ -59,23 +59,23 @@ pub(super) const BLMOVEM: Command = Command {
 const COUNT: CommandError = CommandError::fixed("ERR count should be greater than 0");
 
 /// The parsed arguments of `LMOVEM` and `BLMOVEM`.
-struct Wanted {
+struct MoveArgs {
     from: End,
     to: End,
     /// Nothing is moved if the source has fewer elements than this.
-    least: usize,
-    most: usize,
+    min_count: usize,
+    max_count: usize,
     /// `OBO`: elements are pushed one at a time, so the last one moved ends up outermost.
     one_by_one: bool,
 }
 
-impl Wanted {
+impl MoveArgs {
     /// Parses both ends, and the count options starting at index `at`.
-    fn parse(args: &Args<'_>, at: usize) -> Result<Wanted> {
+    fn parse(args: &Args<'_>, at: usize) -> Result<MoveArgs> {
         let (from, to) = (parse_end(args.get(3))?, parse_end(args.get(4))?);
-        let mut wanted = Wanted { from, to, least: 1, most: 1, one_by_one: true };
+        let mut request = MoveArgs { from, to, min_count: 1, max_count: 1, one_by_one: true };
         if args.len() == at {
-            return Ok(wanted);
+            return Ok(request);
         }
         if args.len() != at + 3 {
             return Err(SYNTAX);
@@ -84,32 +84,32 @@ impl Wanted {
         if !exactly && !options::is(args.get(at), "count") {
             return Err(SYNTAX);
         }
-        wanted.one_by_one = options::is(args.get(at + 2), "obo");
-        if !wanted.one_by_one && !options::is(args.get(at + 2), "bulk") {
+        request.one_by_one = options::is(args.get(at + 2), "obo");
+        if !request.one_by_one && !options::is(args.get(at + 2), "bulk") {
             return Err(SYNTAX);
         }
         let count = options::integer_or(args.get(at + 1), COUNT)?;
-        wanted.most = usize::try_from(count).ok().filter(|count| *count > 0).ok_or(COUNT)?;
+        request.max_count = usize::try_from(count).ok().filter(|count| *count > 0).ok_or(COUNT)?;
         if exactly {
-            wanted.least = wanted.most;
+            request.min_count = request.max_count;
         }
-        Ok(wanted)
+        Ok(request)
     }
 }
 
 fn lmovem(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    let wanted = Wanted::parse(&args, 5)?;
-    move_elements(cx, &args, &wanted, reply)
+    let request = MoveArgs::parse(&args, 5)?;
+    move_elements(cx, &args, &request, reply)
 }
 
 fn blmovem(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    let wanted = Wanted::parse(&args, 6)?;
+    let request = MoveArgs::parse(&args, 6)?;
     blocking::timeout(args.get(5), cx.now_ms())?;
     // As for `BLMOVE`, only the state of the source can make the client block.
-    if !matches!(cx.get::<List>(&cx.key(&args, 1)), Ok(Some(list)) if list.len() >= wanted.least) {
-        cx.found_nothing();
+    if !matches!(cx.get::<List>(&cx.key(&args, 1)), Ok(Some(list)) if list.len() >= request.min_count) {
+        cx.mark_would_block();
     }
-    move_elements(cx, &args, &wanted, reply)
+    move_elements(cx, &args, &request, reply)
 }
 
 /// Moves the elements and replies with them in destination order, or with null if there are too
@@ -117,32 +117,32 @@ fn blmovem(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resu
 fn move_elements(
     cx: &mut WriteCx<'_>,
     args: &Args<'_>,
-    wanted: &Wanted,
+    request: &MoveArgs,
     reply: &mut Writer<'_>,
 ) -> Result {
     let (source, destination) = (cx.key(args, 1), cx.key(args, 2));
     let len = cx.get::<List>(&source)?.map_or(0, List::len);
-    if len < wanted.least {
+    if len < request.min_count {
         reply.null_array();
         return Ok(());
     }
     cx.get::<List>(&destination)?;
-    let count = wanted.most.min(len);
-    let first = if wanted.from == End::Front { 0 } else { len - count };
+    let count = request.max_count.min(len);
+    let first = if request.from == End::Front { 0 } else { len - count };
     let list = cx.get_mut::<List>(&source)?.expect("the source exists");
     let mut elements: Vec<Vec<u8>> = list.range(first, count).map(Element::to_vec).collect();
     let chunks = list.remove(first, count);
     cx.discard(chunks);
-    if wanted.one_by_one && wanted.from == wanted.to {
+    if request.one_by_one && request.from == request.to {
         elements.reverse();
     }
     // The source may also be the destination, so an emptied source is deleted only after the push.
     let texts = elements.iter().map(Vec::as_slice);
-    match wanted.to {
+    match request.to {
         End::Front => push(cx, &destination, End::Front, texts.rev())?,
         End::Back => push(cx, &destination, End::Back, texts)?,
     };
     reply.array(count);
     elements.iter().for_each(|element| reply.bulk(element));
-    removed(cx, &source, pop_event(wanted.from))
+    finish_removal(cx, &source, pop_event(request.from))
 }

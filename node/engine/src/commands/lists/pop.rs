@@ -2,10 +2,10 @@
 
 use quoris_resp::Writer;
 
-use super::{announce_removal, parse_end, pop_event};
+use super::{notify_removal, parse_end, pop_event};
 use crate::command::{Args, Command, Run};
 use crate::commands::elements;
-use crate::commands::popping::{self, Wanted};
+use crate::commands::popping::{self, MultiPopArgs};
 use crate::context::WriteCx;
 use crate::error::{CommandError, Result};
 use crate::keyspace::Key;
@@ -64,12 +64,12 @@ fn pop(
     }
     let count = popping::count(args)?;
     let key = cx.key(args, 1);
-    let begin = |reply: &mut Writer<'_>, len: usize| {
+    let write_header = |reply: &mut Writer<'_>, len: usize| {
         if let Some(count) = count {
             reply.array(count.min(len));
         }
     };
-    if take(cx, &key, (end, count.unwrap_or(1)), reply, begin)? {
+    if take(cx, &key, (end, count.unwrap_or(1)), reply, write_header)? {
         return Ok(());
     }
     if count.is_some() {
@@ -81,8 +81,8 @@ fn pop(
 }
 
 fn lmpop(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    let wanted = Wanted::parse(&args, 1, parse_end)?;
-    pop_first(cx, &args, &wanted, reply).map(drop)
+    let request = MultiPopArgs::parse(&args, 1, parse_end)?;
+    pop_first(cx, &args, &request, reply).map(drop)
 }
 
 /// Pops from the first non-empty list and writes the reply. Replies with null and returns `false`
@@ -90,17 +90,17 @@ fn lmpop(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result
 pub(super) fn pop_first(
     cx: &mut WriteCx<'_>,
     args: &Args<'_>,
-    wanted: &Wanted<End>,
+    request: &MultiPopArgs<End>,
     reply: &mut Writer<'_>,
 ) -> Result<bool> {
-    for word in wanted.keys.clone() {
-        let key = cx.key(args, word);
-        let begin = |reply: &mut Writer<'_>, len: usize| {
+    for index in request.keys.clone() {
+        let key = cx.key(args, index);
+        let write_header = |reply: &mut Writer<'_>, len: usize| {
             reply.array(2);
             reply.bulk(key.bytes);
-            reply.array(wanted.count.min(len));
+            reply.array(request.count.min(len));
         };
-        if take(cx, &key, (wanted.end, wanted.count), reply, begin)? {
+        if take(cx, &key, (request.end, request.count), reply, write_header)? {
             return Ok(true);
         }
     }
@@ -115,11 +115,11 @@ pub(super) fn take(
     key: &Key<'_>,
     (end, count): (End, usize),
     reply: &mut Writer<'_>,
-    begin: impl FnOnce(&mut Writer<'_>, usize),
+    write_header: impl FnOnce(&mut Writer<'_>, usize),
 ) -> Result<bool> {
     let limits = ListLimits::new(cx.settings());
     let Some(list) = cx.get_mut::<List>(key)? else { return Ok(false) };
-    begin(reply, list.len());
+    write_header(reply, list.len());
     let count = count.min(list.len());
     if count == 0 {
         return Ok(true);
@@ -134,9 +134,9 @@ pub(super) fn take(
             list.remove(list.len() - count, count)
         }
     };
-    list.settle(limits);
+    list.compact_if_small(limits);
     let emptied = list.is_empty();
     cx.discard(removed);
-    announce_removal(cx, key, pop_event(end), emptied);
+    notify_removal(cx, key, pop_event(end), emptied);
     Ok(true)
 }

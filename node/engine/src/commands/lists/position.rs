@@ -36,9 +36,9 @@ struct Search {
     /// Number of matches to skip.
     skipped: usize,
     /// Maximum number of matches to return. `None` returns a single index instead of an array.
-    wanted: Option<usize>,
+    count: Option<usize>,
     /// Maximum number of elements to scan.
-    looked_at: usize,
+    max_len: usize,
 }
 
 fn lpos(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
@@ -46,9 +46,9 @@ fn lpos(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     let list = cx.get::<List>(&cx.key(&args, 1))?;
     let found = list
         .iter()
-        .flat_map(|list| list.positions(args.get(2), search.from, search.looked_at))
+        .flat_map(|list| list.positions(args.get(2), search.from, search.max_len))
         .skip(search.skipped);
-    let Some(wanted) = search.wanted else {
+    let Some(wanted) = search.count else {
         match { found }.next() {
             Some(index) => reply.count(index),
             None => reply.null(),
@@ -65,7 +65,7 @@ fn lpos(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
 }
 
 fn parse(args: &Args<'_>) -> Result<Search> {
-    let mut search = Search { from: End::Front, skipped: 0, wanted: None, looked_at: usize::MAX };
+    let mut search = Search { from: End::Front, skipped: 0, count: None, max_len: usize::MAX };
     for at in (3..args.len()).step_by(2) {
         let (option, value) = (args.get(at), args.try_get(at + 1).ok_or(SYNTAX)?);
         if options::is(option, "rank") {
@@ -73,9 +73,9 @@ fn parse(args: &Args<'_>) -> Result<Search> {
             search.from = if rank < 0 { End::Back } else { End::Front };
             search.skipped = rank.unsigned_abs().checked_sub(1).ok_or(ZERO_RANK)? as usize;
         } else if options::is(option, "count") {
-            search.wanted = Some(limit(value, NEGATIVE_COUNT)?);
+            search.count = Some(limit(value, NEGATIVE_COUNT)?);
         } else if options::is(option, "maxlen") {
-            search.looked_at = limit(value, NEGATIVE_MAXLEN)?;
+            search.max_len = limit(value, NEGATIVE_MAXLEN)?;
         } else {
             return Err(SYNTAX);
         }

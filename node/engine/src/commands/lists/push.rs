@@ -54,11 +54,11 @@ fn rpush(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result
 }
 
 fn lpushx(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    push_if_there(cx, &args, reply, End::Front)
+    push_if_exists(cx, &args, reply, End::Front)
 }
 
 fn rpushx(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    push_if_there(cx, &args, reply, End::Back)
+    push_if_exists(cx, &args, reply, End::Back)
 }
 
 fn push_all(cx: &mut WriteCx<'_>, args: &Args<'_>, reply: &mut Writer<'_>, end: End) -> Result {
@@ -67,7 +67,7 @@ fn push_all(cx: &mut WriteCx<'_>, args: &Args<'_>, reply: &mut Writer<'_>, end: 
     Ok(())
 }
 
-fn push_if_there(
+fn push_if_exists(
     cx: &mut WriteCx<'_>,
     args: &Args<'_>,
     reply: &mut Writer<'_>,

@@ -4,7 +4,7 @@ use alloc::vec::Vec;
 
 use quoris_resp::Writer;
 
-use super::{parse_end, pop_event, push, removed};
+use super::{parse_end, pop_event, push, finish_removal};
 use crate::command::{Args, Command, Run};
 use crate::context::WriteCx;
 use crate::error::Result;
@@ -64,7 +64,7 @@ pub(super) fn rotate(
     // The source may also be the destination, so an emptied source is deleted only after the push.
     push(cx, &destination, to, [element.as_slice()].into_iter())?;
     reply.bulk(&element);
-    removed(cx, &source, pop_event(from))
+    finish_removal(cx, &source, pop_event(from))
 }
 
 /// Removes and returns the element at one of the ends.

@@ -11,7 +11,7 @@ use crate::error::{CommandError, Result};
 use crate::growth::Growth;
 use crate::scripting::MEMORY_LIMIT_MAX;
 use crate::scripting::{
-    FOLLOWER, Parameters, Reading, ReadsBecause, Script, ScriptFlags, ScriptHost, Sha, Writing,
+    FOLLOWER, Parameters, ReadDispatcher, ReadOnlyReason, Script, ScriptFlags, ScriptHost, Sha, WriteDispatcher,
 };
 use crate::settings::Settings;
 use crate::spec::{Arg, Flags, Group, Spec, integer, key, string};
@@ -87,46 +87,46 @@ const SHA_TEXT_BYTES: usize = 40;
 fn eval(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     let parameters = Parameters::of(args)?;
     let sha = Sha::of(&args[1]);
-    let script = if let Some(script) = cx.scripting.cache.used(&sha) {
+    let script = if let Some(script) = cx.scripting.cache.touch(&sha) {
         script
     } else {
         let script = Rc::new(Script::new(&args[1])?);
         with_host(cx, |_, host| compile(host, &script))?;
-        cx.scripting.cache.evaluate(script.clone());
+        cx.scripting.cache.insert_evaluated(script.clone());
         script
     };
     write(cx, &script, parameters, reply)
 }
 
 fn evalsha(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    let (sha, parameters) = named(args)?;
+    let (sha, parameters) = parse_evalsha(args)?;
     let sha = sha.ok_or(NO_SCRIPT)?;
-    let script = cx.scripting.cache.used(&sha).ok_or(NO_SCRIPT)?;
+    let script = cx.scripting.cache.touch(&sha).ok_or(NO_SCRIPT)?;
     write(cx, &script, parameters, reply)
 }
 
 fn eval_ro(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     let parameters = Parameters::of(args)?;
-    let script = if let Some(script) = seen(cx, &Sha::of(&args[1])) {
+    let script = if let Some(script) = find_for_read(cx, &Sha::of(&args[1])) {
         script
     } else {
         let script = Rc::new(Script::new(&args[1])?);
         compile(cx.scripting.borrow_host()?.get(), &script)?;
-        cx.scripting.seen_by_reads.borrow_mut().evaluate(script.clone());
+        cx.scripting.local_cache.borrow_mut().insert_evaluated(script.clone());
         script
     };
     read(cx, &script, parameters, reply)
 }
 
 fn evalsha_ro(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    let (sha, parameters) = named(args)?;
-    let script = sha.and_then(|sha| seen(cx, &sha)).ok_or(NO_SCRIPT)?;
+    let (sha, parameters) = parse_evalsha(args)?;
+    let script = sha.and_then(|sha| find_for_read(cx, &sha)).ok_or(NO_SCRIPT)?;
     read(cx, &script, parameters, reply)
 }
 
 /// Parses the digest and parameters of `EVALSHA`. A digest of the wrong length fails before the
 /// other arguments are checked.
-fn named(args: Args<'_>) -> Result<(Option<Sha>, Parameters<'_>)> {
+fn parse_evalsha(args: Args<'_>) -> Result<(Option<Sha>, Parameters<'_>)> {
     if args[1].len() != SHA_TEXT_BYTES {
         return Err(NO_SCRIPT);
     }
@@ -134,9 +134,9 @@ fn named(args: Args<'_>) -> Result<(Option<Sha>, Parameters<'_>)> {
 }
 
 /// Looks up a script for a read: first in the replicated cache, then in this node's local cache.
-fn seen(cx: &ReadCx<'_>, sha: &Sha) -> Option<Rc<Script>> {
+fn find_for_read(cx: &ReadCx<'_>, sha: &Sha) -> Option<Rc<Script>> {
     let cached = cx.scripting.cache.get(sha);
-    cached.or_else(|| cx.scripting.seen_by_reads.borrow_mut().used(sha))
+    cached.or_else(|| cx.scripting.local_cache.borrow_mut().touch(sha))
 }
 
 pub(in crate::commands) fn write(
@@ -150,7 +150,7 @@ pub(in crate::commands) fn write(
         return Err(NEEDS_MEMORY);
     }
     with_host(cx, |cx, host| {
-        let mut calls = Writing::new(cx, &parameters, script.flags);
+        let mut calls = WriteDispatcher::new(cx, &parameters, script.flags);
         host.run(script, parameters, &mut calls, reply)
     })
 }
@@ -162,43 +162,43 @@ pub(in crate::commands) fn read(
     reply: &mut Writer<'_>,
 ) -> Result {
     check_cluster(cx.settings, script.flags)?;
-    let states = !script.flags.has(ScriptFlags::UNSTATED);
-    if states && !script.flags.has(ScriptFlags::NO_WRITES) {
-        match cx.scripting.reads.because() {
-            ReadsBecause::Stated => return Err(MAY_WRITE),
-            ReadsBecause::Follows => return Err(FOLLOWER),
-            ReadsBecause::AsksNode => {}
+    let declares_flags = !script.flags.has(ScriptFlags::NO_SHEBANG);
+    if declares_flags && !script.flags.has(ScriptFlags::NO_WRITES) {
+        match cx.scripting.reads.reason() {
+            ReadOnlyReason::Declared => return Err(MAY_WRITE),
+            ReadOnlyReason::NotLeader => return Err(FOLLOWER),
+            ReadOnlyReason::NeedsNodeState => {}
         }
     }
-    let mut calls = Reading::new(cx, &parameters);
+    let mut calls = ReadDispatcher::new(cx, &parameters);
     cx.scripting.borrow_host()?.get().run(script, parameters, &mut calls, reply)
 }
 
 /// Returns whether `maxmemory` prevents a script with declared flags from running.
 fn lacks_memory(settings: &Settings, flags: ScriptFlags) -> bool {
-    let unconcerned = [ScriptFlags::UNSTATED, ScriptFlags::ALLOW_OOM, ScriptFlags::NO_WRITES];
-    settings.out_of_memory && !unconcerned.iter().any(|stated| flags.has(*stated))
+    let exempt = [ScriptFlags::NO_SHEBANG, ScriptFlags::ALLOW_OOM, ScriptFlags::NO_WRITES];
+    settings.out_of_memory && !exempt.iter().any(|flag| flags.has(*flag))
 }
 
 fn check_cluster(settings: &Settings, flags: ScriptFlags) -> Result {
-    let refused = settings.several_shards && flags.has(ScriptFlags::NO_CLUSTER);
-    if refused { Err(NO_CLUSTER) } else { Ok(()) }
+    let is_rejected = settings.several_shards && flags.has(ScriptFlags::NO_CLUSTER);
+    if is_rejected { Err(NO_CLUSTER) } else { Ok(()) }
 }
 
 /// Takes the script host out of the context for the duration of `f`, so that `f` can borrow both.
 pub(in crate::commands) fn with_host<T>(
     cx: &mut WriteCx<'_>,
-    act: impl FnOnce(&mut WriteCx<'_>, &mut dyn ScriptHost) -> Result<T>,
+    f: impl FnOnce(&mut WriteCx<'_>, &mut dyn ScriptHost) -> Result<T>,
 ) -> Result<T> {
     let mut host = cx.scripting.lend_host()?;
     host.set_memory_limit(cx.effects.script_memory_limit.unwrap_or(MEMORY_LIMIT_MAX));
-    let outcome = act(cx, &mut *host);
+    let outcome = f(cx, &mut *host);
     cx.scripting.return_host(host);
     outcome
 }
 
 pub(super) fn compile(host: &mut dyn ScriptHost, script: &Rc<Script>) -> Result {
-    host.compile(script).map_err(|complaint| {
-        CommandError::text(format!("ERR Error compiling script (new function): {complaint}"))
+    host.compile(script).map_err(|message| {
+        CommandError::text(format!("ERR Error compiling script (new function): {message}"))
     })
 }

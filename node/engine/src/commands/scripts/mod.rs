@@ -11,9 +11,9 @@ pub(super) const COMMANDS: &[Command] =
 
 /// Returns the read-only variant of a scripting command. It replaces the command when the script
 /// never writes, or when the node is not its shard's leader.
-pub fn as_read(container: Option<&str>, name: &str) -> Option<&'static Command> {
-    const LOAD: Command = Command { run: Run::Read(script::load_here), ..script::LOAD };
-    const FLUSH: Command = Command { run: Run::Read(script::flush_here), ..script::FLUSH };
+pub fn read_only_variant(container: Option<&str>, name: &str) -> Option<&'static Command> {
+    const LOAD: Command = Command { run: Run::Read(script::load_local), ..script::LOAD };
+    const FLUSH: Command = Command { run: Run::Read(script::flush_local), ..script::FLUSH };
     match (container, name) {
         (None, "eval" | "eval_ro") => Some(&eval::EVAL_RO),
         (None, "evalsha" | "evalsha_ro") => Some(&eval::EVALSHA_RO),

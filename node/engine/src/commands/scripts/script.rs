@@ -6,7 +6,7 @@ use quoris_resp::Writer;
 
 use super::eval::{compile, with_host};
 use crate::command::{Args, Command, Run};
-use crate::commands::helping;
+use crate::commands::help;
 use crate::context::{ReadCx, WriteCx};
 use crate::error::{CommandError, Result};
 use crate::growth::Growth;
@@ -59,7 +59,7 @@ pub(super) const FLUSH: Command = Command {
 
 /// SCRIPT HELP
 const HELP: Command =
-    Command { spec: helping::spec(Group::Scripting, "5.0.0"), run: Run::Read(help) };
+    Command { spec: help::spec(Group::Scripting, "5.0.0"), run: Run::Read(help) };
 
 /// SCRIPT KILL
 const KILL: Command = Command {
@@ -100,7 +100,7 @@ const NO_DEBUGGER: CommandError = CommandError::fixed(
 );
 const DEBUG_MODES: CommandError = CommandError::fixed("ERR Use SCRIPT DEBUG YES/SYNC/NO");
 
-const TEXT: &[&str] = &[
+const HELP_TEXT: &[&str] = &[
     "SCRIPT <subcommand> [<arg> [value] [opt] ...]. Subcommands are:",
     "DEBUG (YES|SYNC|NO)",
     "    Set the debug mode for subsequent scripts executed.",
@@ -139,8 +139,8 @@ fn exists(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
         // Locally cached scripts count if they were loaded explicitly or are declared read-only.
         let found = Sha::parse(word).is_some_and(|sha| {
             cx.scripting.cache.get(&sha).is_some()
-                || cx.scripting.seen_by_reads.borrow().is_loaded(&sha)
-                || cx.scripting.states_no_writes("evalsha", word)
+                || cx.scripting.local_cache.borrow().is_loaded(&sha)
+                || cx.scripting.declares_no_writes("evalsha", word)
         });
         reply.integer(found.into());
     }
@@ -164,7 +164,7 @@ pub(super) fn check_flush(args: &Args<'_>, error: CommandError) -> Result {
 }
 
 fn help(_: &ReadCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    helping::write(reply, TEXT)
+    help::write(reply, HELP_TEXT)
 }
 
 /// A script occupies the node thread until it finishes or exhausts its budget, so none can be
@@ -188,17 +188,17 @@ fn load(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result 
 }
 
 /// `SCRIPT LOAD` into this node's local cache, without replication.
-pub(super) fn load_here(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
+pub(super) fn load_local(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     let script = Rc::new(Script::new(&args[2])?);
     compile(cx.scripting.borrow_host()?.get(), &script)?;
     reply.bulk(&script.sha.hex());
-    cx.scripting.seen_by_reads.borrow_mut().load(script);
+    cx.scripting.local_cache.borrow_mut().load(script);
     Ok(())
 }
 
-pub(super) fn flush_here(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
+pub(super) fn flush_local(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     check_flush(&args, FLUSH_OPTIONS)?;
-    cx.scripting.seen_by_reads.take();
+    cx.scripting.local_cache.take();
     reply.ok();
     Ok(())
 }

@@ -22,8 +22,8 @@ pub(super) const USER: Command = Command {
 };
 
 fn user(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    let catalogue = cx.scripting.catalogue();
-    cx.scripting.callers.set(args.from(1), &catalogue);
+    let catalog = cx.scripting.catalog();
+    cx.scripting.callers.set(args.from(1), &catalog);
     reply.ok();
     Ok(())
 }

@@ -4,8 +4,8 @@ use quoris_resp::Writer;
 
 use super::{MEMBERS, limits};
 use crate::command::{Args, Command, Run};
-use crate::commands::deadline_options::{Grammar, ONE_EXPIRY_OR_KEEPTTL, Options};
-use crate::commands::expiry_options::LIFETIME_OR_KEEPTTL;
+use crate::commands::field_expiry_options::{Grammar, ONE_EXPIRY_OR_KEEPTTL, Options};
+use crate::commands::expiry_options::EXPIRATION_OR_KEEPTTL;
 use crate::context::{Expiry, WriteCx};
 use crate::effects::EventClass;
 use crate::error::{CommandError, Result};
@@ -24,7 +24,7 @@ pub(super) const SADDEX: Command = Command {
     .args(&[
         key("key").access(KeyAccess::MODIFY),
         one_of("condition", &[token("mnx", "MNX"), token("mxx", "MXX")]).optional(),
-        LIFETIME_OR_KEEPTTL,
+        EXPIRATION_OR_KEEPTTL,
         MEMBERS,
     ])
     .complexity("O(N) where N is the number of members being added.")
@@ -34,8 +34,8 @@ pub(super) const SADDEX: Command = Command {
 
 const GRAMMAR: Grammar = Grammar {
     command: "saddex",
-    parts: "members",
-    words: 1,
+    keyword: "members",
+    args_per_part: 1,
     existence: Some((
         ["mxx", "mnx"],
         CommandError::fixed("ERR Only one of MXX or MNX arguments can be specified"),
@@ -48,17 +48,17 @@ const GRAMMAR: Grammar = Grammar {
 fn saddex(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     let (limits, seed, now_ms) = (limits(cx), cx.hasher().seed(), cx.now_ms());
     let options = Options::parse(cx, &args, &GRAMMAR)?;
-    let (key, named) = (cx.key(&args, 1), args.within(options.named));
-    let set = cx.parts_mut::<Set>(&key, named.clone())?;
+    let (key, members) = (cx.key(&args, 1), args.range(options.part_args));
+    let set = cx.expiring_mut::<Set>(&key, members.clone())?;
     let exists = |member| set.as_ref().is_some_and(|set| set.contains(member));
-    if options.exist.is_some_and(|wanted| named.clone().any(|member| exists(member) != wanted)) {
+    if options.exist.is_some_and(|must_exist| members.clone().any(|member| exists(member) != must_exist)) {
         reply.integer(0);
         return Ok(());
     }
-    let deadline_ms = match options.expiry {
+    let expire_at_ms = match options.expiry {
         Some(Expiry::At(at_ms)) if at_ms <= now_ms => {
             // An expiration time in the past removes the members instead of adding them.
-            let removed = set.is_some_and(|set| remove(set, named));
+            let removed = set.is_some_and(|set| remove(set, members));
             if removed {
                 cx.changed(&key, EventClass::Set, "srem");
                 cx.remove_if_empty::<Set>(&key);
@@ -72,14 +72,14 @@ fn saddex(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resul
     let keeps = options.expiry == Some(Expiry::Keep);
     let set = cx.get_or_new::<Set>(&key)?;
     let (mut added, mut changed) = (false, false);
-    for member in named {
+    for member in members {
         added |= set.insert(Element::of(member), &limits);
-        if !keeps && (deadline_ms.is_some() || set.at(now_ms).expires(member)) {
-            set.set_deadline(member, deadline_ms, seed);
+        if !keeps && (expire_at_ms.is_some() || set.at(now_ms).expires(member)) {
+            set.set_deadline(member, expire_at_ms, seed);
             changed = true;
         }
     }
-    let event = if deadline_ms.is_some() { "sexpire" } else { "spersist" };
+    let event = if expire_at_ms.is_some() { "sexpire" } else { "spersist" };
     if added {
         cx.changed(&key, EventClass::Set, "sadd");
         if changed {
@@ -88,7 +88,7 @@ fn saddex(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resul
     } else if changed {
         cx.changed(&key, EventClass::Set, event);
     }
-    cx.note_deadlines(&key);
+    cx.track_element_expiry(&key);
     reply.integer(i64::from(added || changed));
     Ok(())
 }

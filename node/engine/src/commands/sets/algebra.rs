@@ -32,11 +32,11 @@ impl Operation {
     }
 
     /// Counts the members of the result, stopping at `limit`.
-    pub fn count(self, sets: &[Option<Members<'_>>], limits: &SetLimits, most: usize) -> usize {
+    pub fn count(self, sets: &[Option<Members<'_>>], limits: &SetLimits, limit: usize) -> usize {
         match self {
-            Operation::Intersection => intersection(sets).take(most).count(),
-            Operation::Union => union(sets, *limits).take(most).count(),
-            Operation::Difference => difference(sets, limits).take(most).count(),
+            Operation::Intersection => intersection(sets).take(limit).count(),
+            Operation::Union => union(sets, *limits).take(limit).count(),
+            Operation::Difference => difference(sets, limits).take(limit).count(),
         }
     }
 
@@ -112,25 +112,25 @@ fn difference<'a>(
 ) -> impl Iterator<Item = Element<'a>> {
     let (first, others) = sets.split_first().map_or((None, &[][..]), |(one, all)| (*one, all));
     let others: Vec<Members<'_>> = others.iter().copied().flatten().collect();
-    let together = others.iter().map(|set| set.len()).sum::<usize>();
+    let others_len = others.iter().map(|set| set.len()).sum::<usize>();
     let mut removed = Set::default();
     // Merging many small sets once is cheaper than probing each of them for every member.
-    let gather = first.filter(|first| others.len() > 1 && together < first.len());
-    if let Some(first) = gather {
+    let precompute = first.filter(|first| others.len() > 1 && others_len < first.len());
+    if let Some(first) = precompute {
         for member in others.iter().flat_map(|set| set.iter()) {
             if first.contains_element(member) {
                 removed.insert(member, limits);
             }
         }
     }
-    let stays = move |member: &Element<'_>| {
-        if gather.is_some() {
+    let is_kept = move |member: &Element<'_>| {
+        if precompute.is_some() {
             !removed.contains_element(*member)
         } else {
             others.iter().all(|set| !set.contains_element(*member))
         }
     };
-    first.into_iter().flat_map(Members::iter).filter(stays)
+    first.into_iter().flat_map(Members::iter).filter(is_kept)
 }
 
 #[cfg(test)]
@@ -161,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn results_have_the_documented_order() {
+    fn results_have_deterministic_order() {
         let (one, two) = (set([3, 1, 2, 9]), set([2, 3, 8, 7, 6]));
         let (big, six) = (set((0..100).rev()), set([6]));
         let (one, two, big, six) = (one.at(0), two.at(0), big.at(0), six.at(0));
@@ -182,13 +182,13 @@ mod tests {
         ] {
             assert_eq!(result(operation, sets), integers(expected), "{operation:?} of {sets:?}");
         }
-        for (operation, most, expected) in [
+        for (operation, limit, expected) in [
             (Operation::Union, usize::MAX, 7),
             (Operation::Union, 5, 5),
             (Operation::Difference, 1, 1),
             (Operation::Intersection, 1, 0),
         ] {
-            assert_eq!(operation.count(&all, &limits(), most), expected, "{operation:?}");
+            assert_eq!(operation.count(&all, &limits(), limit), expected, "{operation:?}");
         }
         let collected =
             Operation::Union.collect(&all, &limits(), [1; 16], &mut Meter::new(usize::MAX));

@@ -68,11 +68,11 @@ fn count(cx: &ReadCx<'_>, args: &Args<'_>, reply: &mut Writer<'_>, operation: Op
     let options = Options::parse(args, 2 + numkeys, operation == Operation::Union)?;
     let sets = (2..2 + numkeys).map(|word| cx.members(&cx.key(args, word)));
     let sets = sets.collect::<Result<Vec<_>>>()?;
-    reply.count(if options.is_rough {
-        estimate(&sets)?.min(options.most)
+    reply.count(if options.is_approximate {
+        estimate(&sets)?.min(options.max_count)
     } else {
         let limits = SetLimits::new(cx.settings(), cx.keyspace().hasher());
-        operation.count(&sets, &limits, options.most)
+        operation.count(&sets, &limits, options.max_count)
     });
     Ok(())
 }
@@ -91,27 +91,27 @@ fn estimate(sets: &[Option<Members<'_>>]) -> Result<usize> {
 /// The options after the keys.
 struct Options {
     /// Counting stops at this number.
-    most: usize,
+    max_count: usize,
     /// `APPROX`: an estimate is sufficient.
-    is_rough: bool,
+    is_approximate: bool,
 }
 
 impl Options {
-    fn parse(args: &Args<'_>, mut at: usize, may_be_rough: bool) -> Result<Options> {
-        let mut options = Options { most: usize::MAX, is_rough: false };
+    fn parse(args: &Args<'_>, mut at: usize, allows_approx: bool) -> Result<Options> {
+        let mut options = Options { max_count: usize::MAX, is_approximate: false };
         while let Some(word) = args.try_get(at) {
             at += 1;
-            if may_be_rough && options::is(word, "approx") {
-                options.is_rough = true;
+            if allows_approx && options::is(word, "approx") {
+                options.is_approximate = true;
                 continue;
             }
             let Some(value) = args.try_get(at).filter(|_| options::is(word, "limit")) else {
                 return Err(SYNTAX);
             };
             let limit = usize::try_from(options::integer_or(value, BAD_LIMIT)?);
-            options.most = match limit.map_err(|_| BAD_LIMIT)? {
+            options.max_count = match limit.map_err(|_| BAD_LIMIT)? {
                 0 => usize::MAX,
-                most => most,
+                max_count => max_count,
             };
             at += 1;
         }

@@ -43,8 +43,8 @@ pub(super) const SMOVE: Command = Command {
 fn sadd(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     let limits = limits(cx);
     let key = cx.key(&args, 1);
-    let set = cx.parts_or_new::<Set>(&key, args.from(2))?;
-    set.expect(args.get(2), args.len() - 2, &limits);
+    let set = cx.expiring_or_new::<Set>(&key, args.from(2))?;
+    set.prepare_for(args.get(2), args.len() - 2, &limits);
     let added = args.from(2).filter(|member| set.insert(Element::of(member), &limits)).count();
     if added > 0 {
         cx.changed(&key, EventClass::Set, "sadd");
@@ -55,7 +55,7 @@ fn sadd(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result 
 
 fn srem(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     let key = cx.key(&args, 1);
-    let removed = match cx.parts_mut::<Set>(&key, args.from(2))? {
+    let removed = match cx.expiring_mut::<Set>(&key, args.from(2))? {
         Some(set) => args.from(2).filter(|member| set.remove(member)).count(),
         None => 0,
     };
@@ -83,7 +83,7 @@ fn smove(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result
         cx.changed(&source, EventClass::Set, "srem");
         cx.remove_if_empty::<Set>(&source);
         if cx
-            .parts_or_new::<Set>(&destination, core::iter::once(member))?
+            .expiring_or_new::<Set>(&destination, core::iter::once(member))?
             .insert(Element::of(member), &limits)
         {
             cx.changed(&destination, EventClass::Set, "sadd");

@@ -101,7 +101,7 @@ fn combine(
     reply: &mut Writer<'_>,
     operation: Operation,
 ) -> Result {
-    let sets = (1..args.len()).map(|word| cx.members(&cx.key(args, word)));
+    let sets = (1..args.len()).map(|index| cx.members(&cx.key(args, index)));
     let sets = sets.collect::<Result<Vec<_>>>()?;
     let limits = SetLimits::new(cx.settings(), cx.keyspace().hasher());
     let (begun, mut len) = (reply.open(), 0);
@@ -132,7 +132,7 @@ fn store(
     operation: Operation,
     event: &'static str,
 ) -> Result {
-    let sets = (2..args.len()).map(|word| cx.members(&cx.key(args, word)));
+    let sets = (2..args.len()).map(|index| cx.members(&cx.key(args, index)));
     let sets = sets.collect::<Result<Vec<_>>>()?;
     let mut meter = Meter::new(cx.budget());
     let result = operation.collect(&sets, &limits(cx), cx.hasher().seed(), &mut meter);

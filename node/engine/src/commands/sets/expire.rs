@@ -2,7 +2,7 @@
 
 use super::MEMBERS;
 use crate::command::{Command, Run};
-use crate::commands::deadlines::{CONDITION, expire, persist};
+use crate::commands::field_expiry::{CONDITION, expire, persist};
 use crate::commands::expiry_options::TimeUnit;
 use crate::spec::{Arg, Flags, Group, KeyAccess, Spec, integer, key, unix_time};
 use crate::types::Set;

@@ -11,11 +11,11 @@ use crate::effects::EventClass;
 use crate::error::{MUST_BE_POSITIVE, OUT_OF_RANGE, REPLY_TOO_LARGE, Result, SYNTAX};
 use crate::spec::{Flags, Group, KeyAccess, Spec, integer, key};
 use crate::types::Set;
-use crate::version::CORNERS;
+use crate::version::REDIS_8_8_EDGE_CASES;
 
 /// When `SPOP` removes at least this many times as many members as remain, Redis rebuilds the set,
 /// which can change its encoding.
-const LEFT_TIMES: usize = 5;
+const REBUILD_RATIO: usize = 5;
 
 /// SPOP key [count]
 pub(super) const SPOP: Command = Command {
@@ -43,16 +43,16 @@ fn spop(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result 
         3 => Some(options::integer_or(args.get(2), MUST_BE_POSITIVE)?),
         _ => return Err(SYNTAX),
     };
-    let wanted = usize::try_from(count.unwrap_or(1)).map_err(|_| MUST_BE_POSITIVE)?;
+    let requested = usize::try_from(count.unwrap_or(1)).map_err(|_| MUST_BE_POSITIVE)?;
     let key = cx.key(&args, 1);
     // Purge expired members first so that they cannot be picked.
-    cx.expire_parts::<Set>(&key, core::iter::empty(), usize::MAX);
+    cx.expire_elements::<Set>(&key, core::iter::empty(), usize::MAX);
     // The set borrows the context, so use a copy of the generator and write it back afterwards.
     let mut rng = cx.rng().clone();
     let limits = super::limits(cx);
-    let can_settle = cx.knows(CORNERS);
+    let can_reencode = cx.supports(REDIS_8_8_EDGE_CASES);
     let set = cx.get_mut::<Set>(&key)?;
-    let taken = wanted.min(set.as_ref().map_or(0, |set| set.len()));
+    let taken = requested.min(set.as_ref().map_or(0, |set| set.len()));
     if count.is_some() {
         reply.set(taken);
     } else if taken == 0 {
@@ -64,8 +64,8 @@ fn spop(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result 
         elements::write(reply, set.member(at));
         set.swap_remove(at);
     }
-    if can_settle && set.len() * LEFT_TIMES <= taken {
-        set.settle(&limits);
+    if can_reencode && set.len() * REBUILD_RATIO <= taken {
+        set.compact_if_small(&limits);
     }
     *cx.rng() = rng;
     cx.changed(&key, EventClass::Set, "spop");
@@ -83,8 +83,8 @@ fn srandmember(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resul
     let set = cx.members(&key)?.filter(|set| !set.is_empty());
     let Some(count) = count else {
         let member = set.and_then(|set| {
-            let drawn = cx.random_below(set.len());
-            set.at(core::iter::once(drawn)).next()
+            let index = cx.random_below(set.len());
+            set.at(core::iter::once(index)).next()
         });
         elements::write_or_null(reply, member);
         return Ok(());
@@ -93,16 +93,16 @@ fn srandmember(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resul
         reply.array(0);
         return Ok(());
     };
-    let mut most = usize::MAX;
+    let mut max_bytes = usize::MAX;
     let indexes = if count < 0 {
         let count = options::sample_count(count)?;
         if count * size_of::<usize>() > reply.remaining() {
             return Err(REPLY_TOO_LARGE);
         }
-        most = elements::repeated_bytes_max(cx.settings());
+        max_bytes = elements::repeated_bytes_max(cx.settings());
         (0..count).map(|_| cx.random_below(set.len())).collect::<Vec<_>>()
     } else if count < set.len() as i64 {
-        elements::draw(set.len(), count as usize, |bound| cx.random_below(bound))
+        elements::sample_indexes(set.len(), count as usize, |bound| cx.random_below(bound))
     } else {
         (0..set.len()).collect()
     };
@@ -110,7 +110,7 @@ fn srandmember(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resul
     reply.array(indexes.len());
     for member in set.at(indexes.into_iter()) {
         elements::write(reply, member);
-        if elements::exceeds(reply, start, most) {
+        if elements::exceeds(reply, start, max_bytes) {
             return Err(OUT_OF_RANGE);
         }
     }

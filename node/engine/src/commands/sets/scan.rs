@@ -3,7 +3,7 @@
 use quoris_resp::Writer;
 
 use crate::command::{Args, Command, Run};
-use crate::commands::options::{self, Scan};
+use crate::commands::options::{self, ScanOptions};
 use crate::commands::{elements, scanning};
 use crate::context::ReadCx;
 use crate::error::Result;
@@ -21,13 +21,13 @@ pub(super) const SSCAN: Command =
 fn sscan(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     let cursor = options::cursor(args.get(2))?;
     let Some(members) = cx.members(&cx.key(&args, 1))? else {
-        scanning::write_nothing(reply);
+        scanning::write_empty(reply);
         return Ok(());
     };
-    let scan = Scan::parse(&args, 3)?;
+    let scan = ScanOptions::parse(&args, 3)?;
     let set = members.set();
     let is_compact = set.encoding() != Encoding::Hashtable;
-    let (range, next) = elements::walk(cursor, scan.count, set.len(), is_compact);
+    let (range, next) = elements::scan_range(cursor, scan.count, set.len(), is_compact);
     let found = members.between(range).filter(|member| member.with_bytes(|m| scan.matches(m)));
     scanning::write(reply, next, found.map(|member| (member, None)));
     Ok(())

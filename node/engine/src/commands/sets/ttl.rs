@@ -2,7 +2,7 @@
 
 use super::MEMBERS;
 use crate::command::{Command, Run};
-use crate::commands::deadlines::times;
+use crate::commands::field_expiry::reply_ttls;
 use crate::spec::{Arg, Flags, Group, KeyAccess, Spec, key};
 use crate::types::Set;
 
@@ -17,7 +17,7 @@ pub(super) const STTL: Command = Command {
         .complexity(COMPLEXITY)
         .flags(Flags::FAST),
     run: Run::Read(|cx, args, reply| {
-        times::<Set>(cx, args, reply, |at, now| (at - now).div_ceil(1000))
+        reply_ttls::<Set>(cx, args, reply, |at, now| (at - now).div_ceil(1000))
     }),
 };
 
@@ -33,7 +33,7 @@ pub(super) const SPTTL: Command = Command {
     .args(&[KEY, MEMBERS])
     .complexity(COMPLEXITY)
     .flags(Flags::FAST),
-    run: Run::Read(|cx, args, reply| times::<Set>(cx, args, reply, |at, now| at - now)),
+    run: Run::Read(|cx, args, reply| reply_ttls::<Set>(cx, args, reply, |at, now| at - now)),
 };
 
 /// SEXPIRETIME key MEMBERS nummembers member [member …]
@@ -47,7 +47,7 @@ pub(super) const SEXPIRETIME: Command = Command {
     .args(&[KEY, MEMBERS])
     .complexity(COMPLEXITY)
     .flags(Flags::FAST),
-    run: Run::Read(|cx, args, reply| times::<Set>(cx, args, reply, |at, _| at.div_ceil(1000))),
+    run: Run::Read(|cx, args, reply| reply_ttls::<Set>(cx, args, reply, |at, _| at.div_ceil(1000))),
 };
 
 /// SPEXPIRETIME key MEMBERS nummembers member [member …]
@@ -61,5 +61,5 @@ pub(super) const SPEXPIRETIME: Command = Command {
     .args(&[KEY, MEMBERS])
     .complexity(COMPLEXITY)
     .flags(Flags::FAST),
-    run: Run::Read(|cx, args, reply| times::<Set>(cx, args, reply, |at, _| at)),
+    run: Run::Read(|cx, args, reply| reply_ttls::<Set>(cx, args, reply, |at, _| at)),
 };

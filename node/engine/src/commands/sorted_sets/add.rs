@@ -80,14 +80,14 @@ impl Options {
     pub fn read(args: &Args<'_>, with_scores: bool) -> (Options, usize) {
         let mut options = Options::default();
         let mut at = 2;
-        while let Some(word) = args.try_get(at) {
+        while let Some(arg) = args.try_get(at) {
             match () {
-                () if options::is(word, "nx") => options.nx = true,
-                () if options::is(word, "xx") => options.xx = true,
-                () if options::is(word, "ch") => options.ch = true,
-                () if with_scores && options::is(word, "gt") => options.gt = true,
-                () if with_scores && options::is(word, "lt") => options.lt = true,
-                () if with_scores && options::is(word, "incr") => options.incr = true,
+                () if options::is(arg, "nx") => options.nx = true,
+                () if options::is(arg, "xx") => options.xx = true,
+                () if options::is(arg, "ch") => options.ch = true,
+                () if with_scores && options::is(arg, "gt") => options.gt = true,
+                () if with_scores && options::is(arg, "lt") => options.lt = true,
+                () if with_scores && options::is(arg, "incr") => options.incr = true,
                 () => break,
             }
             at += 1;
@@ -99,8 +99,8 @@ impl Options {
     /// score.
     fn parse(args: &Args<'_>) -> Result<(Options, usize)> {
         let (options, at) = Options::read(args, true);
-        let words = args.len() - at;
-        if words == 0 || !words.is_multiple_of(2) {
+        let remaining = args.len() - at;
+        if remaining == 0 || !remaining.is_multiple_of(2) {
             return Err(SYNTAX);
         }
         if options.nx && options.xx {
@@ -109,14 +109,14 @@ impl Options {
         if options.gt && (options.lt || options.nx) || options.lt && options.nx {
             return Err(GT_LT_NX);
         }
-        if options.incr && words > 2 {
+        if options.incr && remaining > 2 {
             return Err(ONE_INCREMENT);
         }
         Ok((options, at))
     }
 
     /// Returns the member's new score, or `None` if the options forbid the change.
-    fn decide(self, old: Option<f64>, given: f64) -> Result<Option<f64>> {
+    fn new_score(self, old: Option<f64>, given: f64) -> Result<Option<f64>> {
         let Some(old) = old else { return Ok((!self.xx).then_some(given)) };
         if self.nx {
             return Ok(None);
@@ -184,7 +184,7 @@ pub(in crate::commands) fn add<'a>(
     let (mut added, mut updated, mut result) = (0, 0, None);
     for (given, member) in members {
         let old = set.score(member);
-        let Some(new) = options.decide(old, given)? else { continue };
+        let Some(new) = options.new_score(old, given)? else { continue };
         set.insert(member, new, &tuning);
         result = Some(new);
         match old {

@@ -4,12 +4,12 @@ use quoris_resp::Writer;
 
 use super::pop::{End, parse_end, pop_first, take};
 use crate::command::{Args, Command, Run};
-use crate::commands::popping::{self, Wanted};
+use crate::commands::popping::{self, MultiPopArgs};
 use crate::context::WriteCx;
 use crate::error::Result;
 use crate::spec::{Flags, Group, KeyAccess, Spec, double, integer, key, one_of, token};
 
-const WAITS: Flags = Flags::BLOCKING.or(Flags::FAST);
+const FLAGS: Flags = Flags::BLOCKING.or(Flags::FAST);
 
 /// BZPOPMIN key [key …] timeout
 pub(super) const BZPOPMIN: Command = Command {
@@ -22,7 +22,7 @@ pub(super) const BZPOPMIN: Command = Command {
     )
     .args(&[key("key").multiple().access(KeyAccess::TAKE), double("timeout")])
     .complexity("O(log(N)) with N being the number of elements in the sorted set.")
-    .flags(WAITS),
+    .flags(FLAGS),
     run: Run::Write(bzpopmin),
 };
 
@@ -37,7 +37,7 @@ pub(super) const BZPOPMAX: Command = Command {
     )
     .args(&[key("key").multiple().access(KeyAccess::TAKE), double("timeout")])
     .complexity("O(log(N)) with N being the number of elements in the sorted set.")
-    .flags(WAITS),
+    .flags(FLAGS),
     run: Run::Write(bzpopmax),
 };
 
@@ -62,15 +62,15 @@ pub(super) const BZMPOP: Command = Command {
 };
 
 fn bzpopmin(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    pop(cx, &args, reply, End::Least)
+    pop(cx, &args, reply, End::Min)
 }
 
 fn bzpopmax(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    pop(cx, &args, reply, End::Greatest)
+    pop(cx, &args, reply, End::Max)
 }
 
 fn pop(cx: &mut WriteCx<'_>, args: &Args<'_>, reply: &mut Writer<'_>, end: End) -> Result {
-    popping::first_or_wait(cx, args, reply, |cx, key, reply| {
+    popping::pop_first_or_block(cx, args, reply, |cx, key, reply| {
         let taken = take(cx, key, 1, end)?;
         let [(member, score)] = &taken[..] else { return Ok(false) };
         reply.array(3);
@@ -82,6 +82,6 @@ fn pop(cx: &mut WriteCx<'_>, args: &Args<'_>, reply: &mut Writer<'_>, end: End) 
 }
 
 fn bzmpop(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    let wanted = Wanted::parse(&args, 2, parse_end)?;
-    popping::some_or_wait(cx, &args, |cx| pop_first(cx, &args, &wanted, reply))
+    let request = MultiPopArgs::parse(&args, 2, parse_end)?;
+    popping::multi_pop_or_block(cx, &args, |cx| pop_first(cx, &args, &request, reply))
 }

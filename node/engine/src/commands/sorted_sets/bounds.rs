@@ -32,9 +32,9 @@ impl ScoreBound {
 #[derive(Clone, Copy, Debug)]
 pub(super) enum MemberBound<'a> {
     /// `-`: before every member.
-    Least,
+    Min,
     /// `+`: after every member.
-    Greatest,
+    Max,
     /// `[member`.
     Inclusive(&'a [u8]),
     /// `(member`.
@@ -46,8 +46,8 @@ impl<'a> MemberBound<'a> {
     /// `ERR min or max not valid string range item`.
     pub fn parse(text: &'a [u8]) -> Result<Self> {
         match text {
-            b"-" => Ok(Self::Least),
-            b"+" => Ok(Self::Greatest),
+            b"-" => Ok(Self::Min),
+            b"+" => Ok(Self::Max),
             [b'[', member @ ..] => Ok(Self::Inclusive(member)),
             [b'(', member @ ..] => Ok(Self::Exclusive(member)),
             _ => Err(NOT_A_MEMBER),
@@ -82,14 +82,14 @@ impl Selection<'_> {
             ),
             Selection::Members(min, max) => (
                 set.partition_point(|member, _| match min {
-                    MemberBound::Least => false,
-                    MemberBound::Greatest => true,
+                    MemberBound::Min => false,
+                    MemberBound::Max => true,
                     MemberBound::Inclusive(bound) => member < bound,
                     MemberBound::Exclusive(bound) => member <= bound,
                 }),
                 set.partition_point(|member, _| match max {
-                    MemberBound::Least => false,
-                    MemberBound::Greatest => true,
+                    MemberBound::Min => false,
+                    MemberBound::Max => true,
                     MemberBound::Inclusive(bound) => member <= bound,
                     MemberBound::Exclusive(bound) => member < bound,
                 }),

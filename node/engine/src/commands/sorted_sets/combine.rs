@@ -14,7 +14,7 @@ use crate::error::{CommandError, NOT_INTEGER, Result, SYNTAX, WRONG_TYPE};
 use crate::growth::{Meter, SORTED_SET_OVERHEAD};
 use crate::keyspace::{Key, ValueRef};
 use crate::types::{Members, SortedSet};
-use crate::version::{NOT_YET, REDIS_8_8};
+use crate::version::{UPGRADE_PENDING, REDIS_8_8};
 
 const WEIGHT: CommandError = CommandError::fixed("ERR weight value is not a float");
 const NEGATIVE_LIMIT: CommandError = CommandError::fixed("ERR LIMIT can't be negative");
@@ -30,24 +30,24 @@ pub(super) enum Operation {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Aggregate {
     Sum,
-    Least,
-    Greatest,
+    Min,
+    Max,
     /// The sum of the weights of the sources that contain the member.
     Count,
 }
 
 impl Aggregate {
-    fn of(self, one: f64, other: f64) -> f64 {
+    fn combine(self, one: f64, other: f64) -> f64 {
         match self {
             // As in Redis, `inf + -inf` is 0.
             Aggregate::Sum | Aggregate::Count => zero_if_nan(one + other),
-            Aggregate::Least => one.min(other),
-            Aggregate::Greatest => one.max(other),
+            Aggregate::Min => one.min(other),
+            Aggregate::Max => one.max(other),
         }
     }
 
     /// Returns the contribution of one source's score.
-    fn weighed(self, score: f64, weight: f64) -> f64 {
+    fn weighted(self, score: f64, weight: f64) -> f64 {
         if self == Aggregate::Count { weight } else { zero_if_nan(score * weight) }
     }
 }
@@ -78,7 +78,7 @@ pub(super) trait Sources {
     fn source_key<'a>(&self, args: &Args<'a>, word: usize) -> Key<'a>;
     fn source_value(&self, key: &Key<'_>) -> Option<ValueRef<'_>>;
     fn time_ms(&self) -> u64;
-    fn knows_version(&self, version: u32) -> bool;
+    fn supports_version(&self, version: u32) -> bool;
 }
 
 impl Sources for ReadCx<'_> {
@@ -94,8 +94,8 @@ impl Sources for ReadCx<'_> {
         self.expiry_ms()
     }
 
-    fn knows_version(&self, version: u32) -> bool {
-        self.knows(version)
+    fn supports_version(&self, version: u32) -> bool {
+        self.supports(version)
     }
 }
 
@@ -112,8 +112,8 @@ impl Sources for WriteCx<'_> {
         self.now_ms()
     }
 
-    fn knows_version(&self, version: u32) -> bool {
-        self.knows(version)
+    fn supports_version(&self, version: u32) -> bool {
+        self.supports(version)
     }
 }
 
@@ -187,8 +187,8 @@ impl Request {
             limit: 0,
         };
         request.options(args, grammar)?;
-        if request.aggregate == Aggregate::Count && !cx.knows_version(REDIS_8_8) {
-            return Err(NOT_YET);
+        if request.aggregate == Aggregate::Count && !cx.supports_version(REDIS_8_8) {
+            return Err(UPGRADE_PENDING);
         }
         Ok(request)
     }
@@ -205,8 +205,8 @@ impl Request {
             } else if grammar.weights && options::is(word, "aggregate") && left >= 1 {
                 self.aggregate = match args.get(at + 1) {
                     how if options::is(how, "sum") => Aggregate::Sum,
-                    how if options::is(how, "min") => Aggregate::Least,
-                    how if options::is(how, "max") => Aggregate::Greatest,
+                    how if options::is(how, "min") => Aggregate::Min,
+                    how if options::is(how, "max") => Aggregate::Max,
                     how if options::is(how, "count") => Aggregate::Count,
                     _ => return Err(SYNTAX),
                 };
@@ -256,9 +256,9 @@ impl Request {
         let mut found = BTreeMap::<Vec<u8>, f64>::new();
         for (source, weight) in sources {
             source.visit(|member, score| {
-                let score = self.aggregate.weighed(score, *weight);
+                let score = self.aggregate.weighted(score, *weight);
                 match found.get_mut(member) {
-                    Some(sum) => *sum = self.aggregate.of(*sum, score),
+                    Some(sum) => *sum = self.aggregate.combine(*sum, score),
                     None if fits(member) => {
                         found.insert(member.to_vec(), score);
                     }
@@ -281,10 +281,10 @@ impl Request {
             if self.limit > 0 && found.len() >= self.limit {
                 return;
             }
-            let first = self.aggregate.weighed(score, weight);
+            let first = self.aggregate.weighted(score, weight);
             let all = sources[1..].iter().try_fold(first, |sum, (source, weight)| {
-                let score = self.aggregate.weighed(source.score(member)?, *weight);
-                Some(self.aggregate.of(sum, score))
+                let score = self.aggregate.weighted(source.score(member)?, *weight);
+                Some(self.aggregate.combine(sum, score))
             });
             found.extend(all.filter(|_| fits(member)).map(|score| (member.to_vec(), score)));
         });

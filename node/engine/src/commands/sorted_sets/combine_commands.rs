@@ -128,18 +128,18 @@ pub(super) const ZDIFFSTORE: Command = Command {
 };
 
 fn zunion(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    answer(cx, args, reply, Operation::Union, READ)
+    combine_and_reply(cx, args, reply, Operation::Union, READ)
 }
 
 fn zinter(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    answer(cx, args, reply, Operation::Intersection, READ)
+    combine_and_reply(cx, args, reply, Operation::Intersection, READ)
 }
 
 fn zdiff(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    answer(cx, args, reply, Operation::Difference, READ_DIFF)
+    combine_and_reply(cx, args, reply, Operation::Difference, READ_DIFF)
 }
 
-fn answer(
+fn combine_and_reply(
     cx: &ReadCx<'_>,
     args: Args<'_>,
     reply: &mut Writer<'_>,
@@ -169,18 +169,18 @@ fn zintercard(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result
 }
 
 fn zunionstore(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    keep(cx, args, reply, Operation::Union, STORE, "zunionstore")
+    combine_and_store(cx, args, reply, Operation::Union, STORE, "zunionstore")
 }
 
 fn zinterstore(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    keep(cx, args, reply, Operation::Intersection, STORE, "zinterstore")
+    combine_and_store(cx, args, reply, Operation::Intersection, STORE, "zinterstore")
 }
 
 fn zdiffstore(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    keep(cx, args, reply, Operation::Difference, STORE_DIFF, "zdiffstore")
+    combine_and_store(cx, args, reply, Operation::Difference, STORE_DIFF, "zdiffstore")
 }
 
-fn keep(
+fn combine_and_store(
     cx: &mut WriteCx<'_>,
     args: Args<'_>,
     reply: &mut Writer<'_>,

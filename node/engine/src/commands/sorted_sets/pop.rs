@@ -7,7 +7,7 @@ use quoris_resp::Writer;
 use super::{write_header, write_pair};
 use crate::command::{Args, Command, Run};
 use crate::commands::options;
-use crate::commands::popping::{self, Wanted};
+use crate::commands::popping::{self, MultiPopArgs};
 use crate::context::WriteCx;
 use crate::effects::EventClass;
 use crate::error::{Result, SYNTAX};
@@ -65,18 +65,18 @@ pub(super) const ZMPOP: Command = Command {
 /// The end of a sorted set to pop from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum End {
-    Least,
-    Greatest,
+    Min,
+    Max,
 }
 
-pub(super) type Taken = Vec<(Vec<u8>, f64)>;
+pub(super) type Popped = Vec<(Vec<u8>, f64)>;
 
 fn zpopmin(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    pop(cx, args, reply, End::Least)
+    pop(cx, args, reply, End::Min)
 }
 
 fn zpopmax(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    pop(cx, args, reply, End::Greatest)
+    pop(cx, args, reply, End::Max)
 }
 
 fn pop(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>, end: End) -> Result {
@@ -84,13 +84,13 @@ fn pop(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>, end: End) -
         return Err(SYNTAX);
     }
     let count = popping::count(&args)?;
-    let taken = take(cx, &cx.key(&args, 1), count.unwrap_or(1), end)?;
+    let popped = take(cx, &cx.key(&args, 1), count.unwrap_or(1), end)?;
     if count.is_some() {
-        write_header(reply, taken.len(), true);
-        taken.iter().for_each(|(member, score)| write_pair(reply, member, *score));
+        write_header(reply, popped.len(), true);
+        popped.iter().for_each(|(member, score)| write_pair(reply, member, *score));
     } else {
-        reply.array(taken.len() * 2);
-        for (member, score) in &taken {
+        reply.array(popped.len() * 2);
+        for (member, score) in &popped {
             reply.bulk(member);
             reply.double(*score);
         }
@@ -99,15 +99,15 @@ fn pop(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>, end: End) -
 }
 
 fn zmpop(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    let wanted = Wanted::parse(&args, 1, parse_end)?;
-    pop_first(cx, &args, &wanted, reply).map(drop)
+    let request = MultiPopArgs::parse(&args, 1, parse_end)?;
+    pop_first(cx, &args, &request, reply).map(drop)
 }
 
 pub(super) fn parse_end(word: &[u8]) -> Result<End> {
     if options::is(word, "min") {
-        Ok(End::Least)
+        Ok(End::Min)
     } else if options::is(word, "max") {
-        Ok(End::Greatest)
+        Ok(End::Max)
     } else {
         Err(SYNTAX)
     }
@@ -118,17 +118,17 @@ pub(super) fn parse_end(word: &[u8]) -> Result<End> {
 pub(super) fn pop_first(
     cx: &mut WriteCx<'_>,
     args: &Args<'_>,
-    wanted: &Wanted<End>,
+    request: &MultiPopArgs<End>,
     reply: &mut Writer<'_>,
 ) -> Result<bool> {
-    for word in wanted.keys.clone() {
+    for word in request.keys.clone() {
         let key = cx.key(args, word);
-        let taken = take(cx, &key, wanted.count, wanted.end)?;
-        if !taken.is_empty() {
+        let popped = take(cx, &key, request.count, request.end)?;
+        if !popped.is_empty() {
             reply.array(2);
             reply.bulk(key.bytes);
-            reply.array(taken.len());
-            for (member, score) in &taken {
+            reply.array(popped.len());
+            for (member, score) in &popped {
                 reply.array(2);
                 reply.bulk(member);
                 reply.double(*score);
@@ -140,26 +140,26 @@ pub(super) fn pop_first(
     Ok(false)
 }
 
-pub(super) fn take(cx: &mut WriteCx<'_>, key: &Key<'_>, count: usize, end: End) -> Result<Taken> {
-    let mut taken = Taken::new();
-    let Some(set) = cx.get_mut::<SortedSet>(key)? else { return Ok(taken) };
-    let collect = |member: &[u8], score: f64| taken.push((member.to_vec(), score));
+pub(super) fn take(cx: &mut WriteCx<'_>, key: &Key<'_>, count: usize, end: End) -> Result<Popped> {
+    let mut popped = Popped::new();
+    let Some(set) = cx.get_mut::<SortedSet>(key)? else { return Ok(popped) };
+    let collect = |member: &[u8], score: f64| popped.push((member.to_vec(), score));
     let (count, len) = (count.min(set.len()), set.len());
     let removed = match end {
-        End::Least => {
+        End::Min => {
             set.ascend(0, count, collect);
             set.remove_ranks(0, count)
         }
-        End::Greatest => {
+        End::Max => {
             set.descend(len - count, len, collect);
             set.remove_ranks(len - count, len)
         }
     };
     if !removed.is_empty() {
         cx.discard(removed);
-        let event = if end == End::Least { "zpopmin" } else { "zpopmax" };
+        let event = if end == End::Min { "zpopmin" } else { "zpopmax" };
         cx.changed(key, EventClass::SortedSet, event);
         cx.remove_if_empty::<SortedSet>(key);
     }
-    Ok(taken)
+    Ok(popped)
 }

@@ -72,12 +72,12 @@ fn zrandmember(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resul
     };
     if count < 0 {
         let count = options::sample_count(count)?;
-        let (start, most) = (reply.mark(), elements::repeated_bytes_max(cx.settings()));
+        let (start, max_bytes) = (reply.mark(), elements::repeated_bytes_max(cx.settings()));
         write_header(reply, count, with_scores);
         for _ in 0..count {
             let (member, score) = member_at(set, cx.random_below(set.len()));
             write(reply, member, score);
-            if elements::exceeds(reply, start, most) {
+            if elements::exceeds(reply, start, max_bytes) {
                 return Err(OUT_OF_RANGE);
             }
         }
@@ -102,8 +102,8 @@ fn member_at(set: &SortedSet, rank: usize) -> (&[u8], f64) {
 fn distinct_ranks(cx: &ReadCx<'_>, count: usize, len: usize) -> BTreeSet<usize> {
     let mut chosen = BTreeSet::new();
     for upper in len - count..len {
-        let drawn = cx.random_below(upper + 1);
-        if !chosen.insert(drawn) {
+        let rank = cx.random_below(upper + 1);
+        if !chosen.insert(rank) {
             chosen.insert(upper);
         }
     }
@@ -113,17 +113,17 @@ fn distinct_ranks(cx: &ReadCx<'_>, count: usize, len: usize) -> BTreeSet<usize> 
 fn zscan(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     let cursor = options::cursor(&args[2])?;
     let Some(set) = cx.get::<SortedSet>(&cx.key(&args, 1))? else {
-        scanning::write_nothing(reply);
+        scanning::write_empty(reply);
         return Ok(());
     };
     let mut with_scores = true;
-    let scan = options::Scan::parse_with(&args, 3, |word| {
+    let scan = options::ScanOptions::parse_with(&args, 3, |word| {
         let noscores = options::is(word, "noscores");
         with_scores &= !noscores;
         noscores
     })?;
     let mut found = Vec::new();
-    let next = set.walk(cursor, scan.count, cx.keyspace().hasher(), |member, score| {
+    let next = set.scan(cursor, scan.count, cx.keyspace().hasher(), |member, score| {
         if scan.matches(member) {
             found.push((member.to_vec(), format_double(score)));
         }

@@ -20,7 +20,7 @@ const SCORES_BY_LEX: CommandError =
 pub(super) enum By {
     Rank,
     Score,
-    Member,
+    Lex,
 }
 
 /// The options that a command implies or accepts.
@@ -62,7 +62,7 @@ impl<'a> Range<'a> {
             } else if reversed.is_none() && options::is(word, "rev") {
                 reversed = Some(true);
             } else if by.is_none() && options::is(word, "bylex") {
-                by = Some(By::Member);
+                by = Some(By::Lex);
             } else if by.is_none() && options::is(word, "byscore") {
                 by = Some(By::Score);
             } else {
@@ -75,7 +75,7 @@ impl<'a> Range<'a> {
         if limit.is_some_and(|(_, count)| count != -1) && by == By::Rank {
             return Err(LIMIT_NEEDS_BY);
         }
-        if with_scores && by == By::Member {
+        if with_scores && by == By::Lex {
             return Err(SCORES_BY_LEX);
         }
         let (offset, count) = limit.filter(|_| by != By::Rank).unwrap_or((0, -1));
@@ -130,6 +130,6 @@ fn select<'a>(by: By, min: &'a [u8], max: &'a [u8], reversed: bool) -> Result<Se
     Ok(match by {
         By::Rank => Selection::Ranks(options::integer(low)?, options::integer(high)?),
         By::Score => Selection::Scores(ScoreBound::parse(low)?, ScoreBound::parse(high)?),
-        By::Member => Selection::Members(MemberBound::parse(low)?, MemberBound::parse(high)?),
+        By::Lex => Selection::Members(MemberBound::parse(low)?, MemberBound::parse(high)?),
     })
 }

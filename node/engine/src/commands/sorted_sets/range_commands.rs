@@ -99,7 +99,7 @@ pub(super) const ZREVRANGEBYLEX: Command = Command {
     run: Run::Read(zrevrangebylex),
 };
 
-fn answer(
+fn reply_range(
     cx: &ReadCx<'_>,
     args: Args<'_>,
     reply: &mut Writer<'_>,
@@ -112,25 +112,25 @@ fn answer(
 }
 
 fn zrange(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    answer(cx, args, reply, None, None)
+    reply_range(cx, args, reply, None, None)
 }
 
 fn zrevrange(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    answer(cx, args, reply, Some(By::Rank), Some(true))
+    reply_range(cx, args, reply, Some(By::Rank), Some(true))
 }
 
 fn zrangebyscore(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    answer(cx, args, reply, Some(By::Score), Some(false))
+    reply_range(cx, args, reply, Some(By::Score), Some(false))
 }
 
 fn zrevrangebyscore(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    answer(cx, args, reply, Some(By::Score), Some(true))
+    reply_range(cx, args, reply, Some(By::Score), Some(true))
 }
 
 fn zrangebylex(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    answer(cx, args, reply, Some(By::Member), Some(false))
+    reply_range(cx, args, reply, Some(By::Lex), Some(false))
 }
 
 fn zrevrangebylex(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    answer(cx, args, reply, Some(By::Member), Some(true))
+    reply_range(cx, args, reply, Some(By::Lex), Some(true))
 }

@@ -4,7 +4,7 @@ use alloc::vec::Vec;
 
 use quoris_resp::Writer;
 
-use super::delete::{self, Fate, write_missing};
+use super::delete::{self, DeleteOutcome, write_missing};
 use super::{arguments, trimming};
 use crate::command::{Args, Command, Run};
 use crate::context::WriteCx;
@@ -68,13 +68,13 @@ fn xack(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result 
 fn xackdel(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     let (key, name) = (cx.key(&args, 1), args.get(2));
     cx.get::<Stream>(&key)?;
-    let (references, words) = delete::parse(&args, 3)?;
+    let (references, id_args) = delete::parse(&args, 3)?;
     let stream = cx.get_mut::<Stream>(&key)?.filter(|stream| stream.group(name).is_some());
     let Some(stream) = stream else {
-        write_missing(reply, words.len());
+        write_missing(reply, id_args.len());
         return Ok(());
     };
-    let ids = delete::ids(&args, words)?;
+    let ids = delete::ids(&args, id_args)?;
     reply.array(ids.len());
     let (mut acknowledged, mut deleted) = (false, false);
     for id in ids {
@@ -82,16 +82,16 @@ fn xackdel(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resu
         let was_pending = group.acknowledge(id);
         acknowledged |= was_pending;
         if !was_pending {
-            reply.integer(Fate::Missing as i64);
+            reply.integer(DeleteOutcome::Missing as i64);
             continue;
         }
         if references == References::Delete {
-            stream.release(id);
+            stream.acknowledge_in_all_groups(id);
         }
-        let fate = delete::delete(stream, id, references);
-        deleted |= fate == Fate::Deleted;
+        let outcome = delete::delete(stream, id, references);
+        deleted |= outcome == DeleteOutcome::Deleted;
         // An acknowledged entry is reported as deleted even if it was already gone from the stream.
-        reply.integer(if fate == Fate::Kept { fate } else { Fate::Deleted } as i64);
+        reply.integer(if outcome == DeleteOutcome::Kept { outcome } else { DeleteOutcome::Deleted } as i64);
     }
     if deleted {
         cx.changed(&key, EventClass::Stream, "xdel");

@@ -3,7 +3,7 @@
 use quoris_resp::Writer;
 
 use super::arguments::{self, write_id};
-use super::producers::{self, Sender};
+use super::producers::{self, Idempotency};
 use super::trimming::{self, Options};
 use crate::command::{Args, Command, Run};
 use crate::context::WriteCx;
@@ -22,7 +22,7 @@ pub(super) const XADD: Command = Command {
             key("key").access(KeyAccess::MODIFY),
             token("nomkstream", "NOMKSTREAM").optional(),
             trimming::REFERENCES,
-            producers::SENDER,
+            producers::IDEMPOTENCY,
             block(
                 "trim",
                 &[
@@ -54,37 +54,37 @@ const TOO_LARGE: CommandError = CommandError::fixed("ERR Elements are too large 
 
 /// The ID argument of `XADD`.
 #[derive(Clone, Copy, Debug)]
-enum Wanted {
+enum IdSpec {
     /// `*`
-    Any,
+    Auto,
     /// `ms-*`
-    At(u64),
-    Exactly(StreamId),
+    AutoSequence(u64),
+    Explicit(StreamId),
 }
 
-impl Wanted {
-    fn parse(text: &[u8]) -> Result<Wanted> {
+impl IdSpec {
+    fn parse(text: &[u8]) -> Result<IdSpec> {
         if text == b"*" {
-            return Ok(Wanted::Any);
+            return Ok(IdSpec::Auto);
         }
-        match arguments::open_id(text) {
-            Some(ms) => Ok(Wanted::At(ms)),
-            None => arguments::id(text, 0).map(Wanted::Exactly),
+        match arguments::auto_sequence_id(text) {
+            Some(ms) => Ok(IdSpec::AutoSequence(ms)),
+            None => arguments::id(text, 0).map(IdSpec::Explicit),
         }
     }
 
     /// Returns the new entry's ID, given the stream's last ID.
-    fn choose(self, last: StreamId, now_ms: u64) -> Result<StreamId> {
+    fn resolve(self, last: StreamId, now_ms: u64) -> Result<StreamId> {
         let next = last.next().ok_or(EXHAUSTED)?;
         let id = match self {
-            Wanted::Any if now_ms > last.ms => StreamId::new(now_ms, 0),
-            Wanted::Any => next,
+            IdSpec::Auto if now_ms > last.ms => StreamId::new(now_ms, 0),
+            IdSpec::Auto => next,
             // An exhausted sequence number does not carry over to the next millisecond.
-            Wanted::At(ms) if ms == last.ms => {
+            IdSpec::AutoSequence(ms) if ms == last.ms => {
                 StreamId::new(ms, last.seq.checked_add(1).ok_or(TOO_SMALL)?)
             }
-            Wanted::At(ms) => StreamId::new(ms, 0),
-            Wanted::Exactly(id) => id,
+            IdSpec::AutoSequence(ms) => StreamId::new(ms, 0),
+            IdSpec::Explicit(id) => id,
         };
         if id > last { Ok(id) } else { Err(TOO_SMALL) }
     }
@@ -92,21 +92,21 @@ impl Wanted {
 
 fn xadd(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     let (mut options, mut at) = Options::parse(&args)?;
-    let mut sender = None;
-    while let Some((found, words)) = Sender::parse(&args, at)? {
-        sender = found.only(sender)?;
+    let mut idempotency = None;
+    while let Some((found, words)) = Idempotency::parse(&args, at)? {
+        idempotency = found.ensure_first(idempotency)?;
         at = options.parse_from(&args, at + words)?;
     }
-    let wanted = args.try_get(at).map(Wanted::parse).transpose()?;
+    let id_spec = args.try_get(at).map(IdSpec::parse).transpose()?;
     // Redis propagates the options together with the ID that it has generated.
-    if sender.is_some() && !cx.is_replay() {
-        args.try_get(at).map(Sender::check_id).transpose()?;
+    if idempotency.is_some() && !cx.is_replay() {
+        args.try_get(at).map(Idempotency::check_id).transpose()?;
     }
     let trim = options.trim(cx)?;
     let words = args.from(at + 1);
     let paired = words.len() >= 2 && words.len().is_multiple_of(2);
-    let wanted = wanted.filter(|_| paired).ok_or_else(|| CommandError::arity("xadd"))?;
-    if matches!(wanted, Wanted::Exactly(StreamId::MIN)) {
+    let id_spec = id_spec.filter(|_| paired).ok_or_else(|| CommandError::arity("xadd"))?;
+    if matches!(id_spec, IdSpec::Explicit(StreamId::MIN)) {
         return Err(ZERO);
     }
     let key = cx.key(&args, 1);
@@ -115,10 +115,10 @@ fn xadd(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result 
         return Ok(());
     };
     let now_ms = cx.stamp_ms();
-    let named = sender.map(|sender| (sender.producer, sender.name_of(words.clone())));
+    let dedup_key = idempotency.map(|idempotency| (idempotency.producer, idempotency.idempotent_id(words.clone())));
     // On replay, the upstream master has already appended this entry, so skip deduplication.
-    let is_appended = cx.is_replay() && matches!(wanted, Wanted::Exactly(id) if id > last);
-    if let Some((producer, name)) = &named
+    let is_appended = cx.is_replay() && matches!(id_spec, IdSpec::Explicit(id) if id > last);
+    if let Some((producer, name)) = &dedup_key
         && !is_appended
         && let Some(stream) = cx.get_mut::<Stream>(&key)?
         && let Some(id) = stream.producers().and_then(|all| all.find(producer, name, now_ms))
@@ -128,7 +128,7 @@ fn xadd(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result 
         write_id(reply, id);
         return Ok(());
     }
-    let id = wanted.choose(last, now_ms)?;
+    let id = id_spec.resolve(last, now_ms)?;
     let bytes = words.clone().map(|word| word.len() as u64).sum();
     if bytes > ENTRY_BYTES_MAX {
         return Err(TOO_LARGE);
@@ -138,7 +138,7 @@ fn xadd(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result 
     let pairs = (at + 1..args.len()).step_by(2).map(|word| (element(word), element(word + 1)));
     let stream = cx.get_or_new::<Stream>(&key)?;
     stream.push(id, pairs, bytes, limits);
-    if let Some((producer, name)) = named {
+    if let Some((producer, name)) = dedup_key {
         stream.with_producers(|all| all.remember(producer, &name, id, now_ms));
     }
     let trimmed = trim.map(|trim| stream.trim(trim)).unwrap_or_default();
@@ -157,6 +157,6 @@ fn xadd(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result 
 fn last_id(stream: Option<&Stream>, options: Options) -> Option<StreamId> {
     match stream {
         Some(stream) => Some(stream.last_id()),
-        None => (!options.keep_missing).then_some(StreamId::MIN),
+        None => (!options.no_mkstream).then_some(StreamId::MIN),
     }
 }

@@ -33,7 +33,7 @@ pub(super) fn id(text: &[u8], missing: u64) -> Result<StreamId> {
 }
 
 /// Parses `ms-*` and returns its timestamp.
-pub(super) fn open_id(text: &[u8]) -> Option<u64> {
+pub(super) fn auto_sequence_id(text: &[u8]) -> Option<u64> {
     number(text.strip_suffix(b"-*")?).filter(|_| text.len() <= TEXT_BYTES_MAX)
 }
 
@@ -54,7 +54,7 @@ fn number(text: &[u8]) -> Option<u64> {
 ///
 /// # Errors
 /// `ERR Invalid stream ID …`.
-pub(super) fn end(text: &[u8], missing: u64) -> Result<StreamId> {
+pub(super) fn id_or_extreme(text: &[u8], missing: u64) -> Result<StreamId> {
     match text {
         b"-" => Ok(StreamId::MIN),
         b"+" => Ok(StreamId::MAX),
@@ -69,7 +69,7 @@ pub(super) fn end(text: &[u8], missing: u64) -> Result<StreamId> {
 pub(super) fn range_start(text: &[u8]) -> Result<StreamId> {
     match text {
         [b'(', text @ ..] if !text.is_empty() => id(text, 0)?.next().ok_or(INVALID_START),
-        _ => end(text, 0),
+        _ => id_or_extreme(text, 0),
     }
 }
 
@@ -80,7 +80,7 @@ pub(super) fn range_start(text: &[u8]) -> Result<StreamId> {
 pub(super) fn range_end(text: &[u8]) -> Result<StreamId> {
     match text {
         [b'(', text @ ..] if !text.is_empty() => id(text, u64::MAX)?.previous().ok_or(INVALID_END),
-        _ => end(text, u64::MAX),
+        _ => id_or_extreme(text, u64::MAX),
     }
 }
 
@@ -139,7 +139,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ids_are_read_as_redis_reads_them() {
+    fn parses_ids_like_redis() {
         let max = u64::MAX;
         for (text, expected) in [
             ("5", Some(StreamId::new(5, 9))),
@@ -160,13 +160,13 @@ mod tests {
             assert_eq!(id(text.as_bytes(), 9).ok(), expected, "{text}");
         }
         assert!(id(&[b'0'; 128], 0).is_err(), "too long");
-        assert_eq!(open_id(b"5-*"), Some(5));
-        assert_eq!(open_id(b"*"), None);
-        assert_eq!(open_id(b"5-7"), None);
+        assert_eq!(auto_sequence_id(b"5-*"), Some(5));
+        assert_eq!(auto_sequence_id(b"*"), None);
+        assert_eq!(auto_sequence_id(b"5-7"), None);
     }
 
     #[test]
-    fn ranges_can_leave_out_their_ends() {
+    fn parses_exclusive_ranges() {
         assert_eq!(range_start(b"(5-7").ok(), Some(StreamId::new(5, 8)));
         assert_eq!(range_start(b"(5").ok(), Some(StreamId::new(5, 1)));
         assert_eq!(range_end(b"(5-0").ok(), Some(StreamId::new(4, u64::MAX)));

@@ -5,7 +5,7 @@ use alloc::vec::Vec;
 use quoris_resp::Writer;
 
 use super::arguments::{self, write_id};
-use super::claim::{meet, write_claimed};
+use super::claim::{touch_consumer, write_claimed};
 use super::no_group;
 use crate::command::{Args, Command, Run};
 use crate::commands::options;
@@ -43,7 +43,7 @@ const MIN_IDLE: CommandError =
 const COUNT: CommandError = CommandError::fixed("ERR COUNT must be > 0");
 
 /// At most `COUNT` times this many pending entries are scanned.
-const ATTEMPTS: i64 = 10;
+const ATTEMPTS_FACTOR: i64 = 10;
 const COUNT_MAX: i64 = i64::MAX / 16;
 
 #[derive(Clone, Copy, Debug)]
@@ -82,73 +82,73 @@ fn xautoclaim(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> R
     if cx.get::<Stream>(&key)?.and_then(|stream| stream.group(name)).is_none() {
         return Err(no_group(key.bytes, name));
     }
-    meet(cx, &key, name, consumer)?;
+    touch_consumer(cx, &key, name, consumer)?;
     let now_ms = cx.stamp_ms() as i64;
     let stream = cx.get_mut::<Stream>(&key)?.expect("the stream exists");
-    let swept = sweep(stream, name, consumer, options, now_ms);
+    let result = claim_idle_entries(stream, name, consumer, options, now_ms);
     reply.array(3);
-    write_id(reply, swept.next);
-    reply.array(swept.claimed.len());
-    for &id in &swept.claimed {
+    write_id(reply, result.next);
+    reply.array(result.claimed.len());
+    for &id in &result.claimed {
         write_claimed(reply, stream, id, options.just_id);
     }
-    reply.array(swept.gone.len());
-    swept.gone.iter().for_each(|&id| write_id(reply, id));
-    if !swept.claimed.is_empty() || !swept.gone.is_empty() {
+    reply.array(result.deleted.len());
+    result.deleted.iter().for_each(|&id| write_id(reply, id));
+    if !result.claimed.is_empty() || !result.deleted.is_empty() {
         cx.changed_silently();
     }
-    cx.note_pending(&key, name, [swept.claimed, swept.gone].concat());
+    cx.note_pending(&key, name, [result.claimed, result.deleted].concat());
     Ok(())
 }
 
 /// The result of one `XAUTOCLAIM` scan.
 #[derive(Debug, Default)]
-struct Swept {
+struct AutoClaimResult {
     claimed: Vec<StreamId>,
     /// Pending entries that had been deleted from the stream and were dropped from the pending
     /// list.
-    gone: Vec<StreamId>,
+    deleted: Vec<StreamId>,
     /// The cursor for the next call; `0-0` when the scan is complete.
     next: StreamId,
 }
 
-fn sweep(
+fn claim_idle_entries(
     stream: &mut Stream,
     name: &[u8],
     consumer: &[u8],
     options: Options,
     now_ms: i64,
-) -> Swept {
-    let mut swept = Swept::default();
-    let (mut left, mut attempts) = (options.count, options.count * ATTEMPTS);
+) -> AutoClaimResult {
+    let mut result = AutoClaimResult::default();
+    let (mut remaining, mut attempts) = (options.count, options.count * ATTEMPTS_FACTOR);
     let mut from = Some(options.start);
     loop {
         let group = stream.group(name).expect("the group exists");
         let next = from.and_then(|from| group.pending().range(from..).next());
-        let Some((&id, &pending)) = next else { return swept };
-        if left == 0 || attempts == 0 {
-            return Swept { next: id, ..swept };
+        let Some((&id, &pending)) = next else { return result };
+        if remaining == 0 || attempts == 0 {
+            return AutoClaimResult { next: id, ..result };
         }
         attempts -= 1;
         from = id.next();
-        let there = stream.contains(id);
+        let exists = stream.contains(id);
         let idle_ms = now_ms.saturating_sub(pending.delivered_at_ms);
         let group = stream.group_mut(name).expect("the group exists");
-        if !there {
+        if !exists {
             group.acknowledge(id);
-            swept.gone.push(id);
-            left -= 1;
+            result.deleted.push(id);
+            remaining -= 1;
         } else if options.min_idle_ms <= 0 || idle_ms >= options.min_idle_ms {
             let deliveries =
                 if options.just_id { pending.deliveries } else { pending.next_deliveries() };
-            take_over(group, id, consumer, now_ms, deliveries);
-            swept.claimed.push(id);
-            left -= 1;
+            claim_entry(group, id, consumer, now_ms, deliveries);
+            result.claimed.push(id);
+            remaining -= 1;
         }
     }
 }
 
-fn take_over(group: &mut Group, id: StreamId, consumer: &[u8], now_ms: i64, deliveries: u64) {
+fn claim_entry(group: &mut Group, id: StreamId, consumer: &[u8], now_ms: i64, deliveries: u64) {
     group.deliver(id, consumer, now_ms, deliveries);
     group.consumer_mut(consumer).expect("the consumer exists").active_at_ms = now_ms;
 }

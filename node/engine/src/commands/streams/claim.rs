@@ -124,7 +124,7 @@ impl Options {
 
     /// Returns whether the entry can be claimed: it has been idle long enough, or it is not pending
     /// and `FORCE` is set.
-    fn allow(&self, group: &Group, id: StreamId, now_ms: i64) -> bool {
+    fn can_claim(&self, group: &Group, id: StreamId, now_ms: i64) -> bool {
         match group.pending().get(&id) {
             Some(pending) => {
                 let idle_ms = now_ms.saturating_sub(pending.delivered_at_ms);
@@ -158,7 +158,7 @@ fn xclaim(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resul
         let entries = options.ids.iter().filter_map(|id| stream.get(*id));
         cx.check_transient(entries.map(|entry| arguments::reply_bytes(&entry)))?;
     }
-    meet(cx, &key, name, consumer)?;
+    touch_consumer(cx, &key, name, consumer)?;
     let stream = cx.get_mut::<Stream>(&key)?.expect("the stream exists");
     let mut changed = false;
     let group = stream.group_mut(name).expect("the group exists");
@@ -174,7 +174,7 @@ fn xclaim(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resul
             continue;
         }
         let group = stream.group_mut(name).expect("the group exists");
-        if !options.allow(group, id, now_ms) {
+        if !options.can_claim(group, id, now_ms) {
             continue;
         }
         let deliveries = options.deliveries(group, id);
@@ -201,7 +201,7 @@ pub(super) fn write_claimed(reply: &mut Writer<'_>, stream: &Stream, id: StreamI
 }
 
 /// Updates a consumer's seen time, creating the consumer if necessary. The group must exist.
-pub(super) fn meet(cx: &mut WriteCx<'_>, key: &Key<'_>, group: &[u8], consumer: &[u8]) -> Result {
+pub(super) fn touch_consumer(cx: &mut WriteCx<'_>, key: &Key<'_>, group: &[u8], consumer: &[u8]) -> Result {
     let now_ms = cx.stamp_ms() as i64;
     let group = cx.get_mut::<Stream>(key)?.and_then(|stream| stream.group_mut(group));
     let group = group.expect("the group exists");

@@ -49,7 +49,7 @@ const BAD_COUNT: CommandError =
 
 /// The per-entry status code of `XDELEX` and `XACKDEL`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Fate {
+pub(super) enum DeleteOutcome {
     Missing = -1,
     Deleted = 1,
     /// The entry was not deleted because a consumer group still references it.
@@ -80,11 +80,11 @@ fn xdel(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result 
 /// Fails on a syntax error, a missing `IDS` option or an invalid ID count.
 pub(super) fn parse(args: &Args<'_>, mut at: usize) -> Result<(References, Range<usize>)> {
     let (mut references, mut ids) = (None, None);
-    while let Some(word) = args.try_get(at) {
+    while let Some(arg) = args.try_get(at) {
         at += 1;
-        if let Some(named) = trimming::references(word).filter(|_| references.is_none()) {
-            references = Some(named);
-        } else if options::is(word, "ids") && at < args.len() {
+        if let Some(policy) = trimming::references(arg).filter(|_| references.is_none()) {
+            references = Some(policy);
+        } else if options::is(arg, "ids") && at < args.len() {
             let count = options::integer_or(args.get(at), NO_COUNT)?;
             let count = usize::try_from(count).ok().filter(|&n| n > 0).ok_or(NO_COUNT)?;
             if count > args.len() - at - 1 {
@@ -103,26 +103,26 @@ pub(super) fn parse(args: &Args<'_>, mut at: usize) -> Result<(References, Range
 ///
 /// # Errors
 /// Fails if an ID is invalid.
-pub(super) fn ids(args: &Args<'_>, words: Range<usize>) -> Result<Vec<StreamId>> {
-    args.within(words).map(|text| arguments::id(text, 0)).collect()
+pub(super) fn ids(args: &Args<'_>, id_args: Range<usize>) -> Result<Vec<StreamId>> {
+    args.range(id_args).map(|text| arguments::id(text, 0)).collect()
 }
 
 fn xdelex(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     let key = cx.key(&args, 1);
     cx.get::<Stream>(&key)?;
-    let (references, words) = parse(&args, 2)?;
+    let (references, id_args) = parse(&args, 2)?;
     let Some(stream) = cx.get_mut::<Stream>(&key)? else {
-        write_missing(reply, words.len());
+        write_missing(reply, id_args.len());
         return Ok(());
     };
-    let ids = ids(&args, words)?;
+    let ids = ids(&args, id_args)?;
     reply.array(ids.len());
     let mut changed = false;
     for id in ids {
-        let released = references == References::Delete && stream.release(id);
-        let fate = delete(stream, id, references);
-        changed |= released || fate == Fate::Deleted;
-        reply.integer(fate as i64);
+        let released = references == References::Delete && stream.acknowledge_in_all_groups(id);
+        let outcome = delete(stream, id, references);
+        changed |= released || outcome == DeleteOutcome::Deleted;
+        reply.integer(outcome as i64);
     }
     if changed {
         cx.changed(&key, EventClass::Stream, "xdel");
@@ -131,15 +131,15 @@ fn xdelex(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resul
 }
 
 /// Deletes an entry, unless the policy is `ACKED` and a group still references it.
-pub(super) fn delete(stream: &mut Stream, id: StreamId, references: References) -> Fate {
+pub(super) fn delete(stream: &mut Stream, id: StreamId, references: References) -> DeleteOutcome {
     if references == References::Acknowledged && stream.is_referenced(id) {
-        return Fate::Kept;
+        return DeleteOutcome::Kept;
     }
-    if stream.remove(id) { Fate::Deleted } else { Fate::Missing }
+    if stream.remove(id) { DeleteOutcome::Deleted } else { DeleteOutcome::Missing }
 }
 
 /// Writes the reply for a missing stream or group.
 pub(super) fn write_missing(reply: &mut Writer<'_>, ids: usize) {
     reply.array(ids);
-    (0..ids).for_each(|_| reply.integer(Fate::Missing as i64));
+    (0..ids).for_each(|_| reply.integer(DeleteOutcome::Missing as i64));
 }

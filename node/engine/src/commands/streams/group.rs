@@ -4,7 +4,7 @@ use quoris_resp::Writer;
 
 use super::{arguments, no_such_group};
 use crate::command::{Args, Command, Run};
-use crate::commands::{helping, options};
+use crate::commands::{help, options};
 use crate::context::{ReadCx, WriteCx};
 use crate::effects::EventClass;
 use crate::error::{CommandError, Result};
@@ -14,7 +14,7 @@ use crate::spec::{
 };
 use crate::types::Stream;
 use crate::types::stream::{Group, StreamId};
-use crate::version::CORNERS;
+use crate::version::REDIS_8_8_EDGE_CASES;
 
 /// XGROUP CREATE | CREATECONSUMER | DELCONSUMER | DESTROY | HELP | SETID
 pub(super) const XGROUP: Command = Command {
@@ -74,7 +74,7 @@ const DESTROY: Command = Command {
 
 /// XGROUP HELP
 const HELP: Command =
-    Command { spec: helping::spec(CommandGroup::Stream, "5.0.0"), run: Run::Read(help) };
+    Command { spec: help::spec(CommandGroup::Stream, "5.0.0"), run: Run::Read(help) };
 
 /// XGROUP SETID key group id | $ [ENTRIESREAD entries-read]
 const SETID: Command = Command {
@@ -101,7 +101,7 @@ const BUSY: CommandError = CommandError::fixed("BUSYGROUP Consumer Group name al
 const ENTRIES_READ: CommandError =
     CommandError::fixed("ERR value for ENTRIESREAD must be positive or -1");
 
-const TEXT: &[&str] = &[
+const HELP_TEXT: &[&str] = &[
     "XGROUP <subcommand> [<arg> [value] [opt] ...]. Subcommands are:",
     "CREATE <key> <groupname> <id|$> [option]",
     "    Create a new consumer group. Options are:",
@@ -122,7 +122,7 @@ const TEXT: &[&str] = &[
 ];
 
 fn help(_: &ReadCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    helping::write(reply, TEXT)
+    help::write(reply, HELP_TEXT)
 }
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -161,9 +161,9 @@ impl Options {
 
     /// Returns the `ENTRIESREAD` value. With `clamp`, which depends on the engine version, it is
     /// capped at the number of entries ever added.
-    fn entries_read_of(&self, stream: Option<&Stream>, limits: bool) -> Option<i64> {
+    fn entries_read_of(&self, stream: Option<&Stream>, clamp: bool) -> Option<i64> {
         let added = stream.map_or(0, Stream::entries_added).cast_signed();
-        self.entries_read.map(|read| if limits && added >= 0 { read.min(added) } else { read })
+        self.entries_read.map(|read| if clamp && added >= 0 { read.min(added) } else { read })
     }
 
     /// Rejects repeated options. Callers check that the key and group exist first.
@@ -189,7 +189,7 @@ fn create(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resul
         b"$" => stream.map_or(StreamId::MIN, Stream::last_id),
         text => arguments::id(text, 0)?,
     };
-    let group = Group::new(last_id, options.entries_read_of(stream, cx.knows(CORNERS)));
+    let group = Group::new(last_id, options.entries_read_of(stream, cx.supports(REDIS_8_8_EDGE_CASES)));
     if !cx.get_or_new::<Stream>(&key)?.add_group(name, group) {
         return Err(BUSY);
     }
@@ -243,7 +243,7 @@ fn destroy(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resu
         cx.changed_silently();
         cx.notify(EventClass::Stream, "xgroup-destroy", &key);
         // Wake the group's blocked consumers so that they receive an error.
-        cx.ready(&key);
+        cx.signal_ready(&key);
     }
     Ok(())
 }
@@ -253,12 +253,12 @@ fn set_id(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resul
     let (key, name) = (cx.key(&args, 2), args.get(3));
     let stream = cx.get::<Stream>(&key)?.ok_or(NO_KEY)?;
     let last_of_stream = stream.last_id();
-    let entries_read = options.entries_read_of(Some(stream), cx.knows(CORNERS));
+    let entries_read = options.entries_read_of(Some(stream), cx.supports(REDIS_8_8_EDGE_CASES));
     let group = group(cx, &key, name)?;
     options.check(&args)?;
     group.last_id = match args.get(4) {
         b"$" => last_of_stream,
-        text => arguments::end(text, 0)?,
+        text => arguments::id_or_extreme(text, 0)?,
     };
     group.entries_read = entries_read;
     cx.changed_silently();

@@ -5,7 +5,7 @@ use quoris_resp::Writer;
 use super::arguments::{write_entry, write_id};
 use super::{info_full, no_such_group};
 use crate::command::{Args, Command, Run};
-use crate::commands::{helping, options};
+use crate::commands::{help, options};
 use crate::context::ReadCx;
 use crate::error::{CommandError, NO_SUCH_KEY, Result};
 use crate::spec::{Group as CommandGroup, KeyAccess, Spec, block, integer, key, string, token};
@@ -43,7 +43,7 @@ const GROUPS: Command = Command {
 
 /// XINFO HELP
 const HELP: Command =
-    Command { spec: helping::spec(CommandGroup::Stream, "5.0.0"), run: Run::Read(help) };
+    Command { spec: help::spec(CommandGroup::Stream, "5.0.0"), run: Run::Read(help) };
 
 /// XINFO STREAM key [FULL [COUNT count]]
 const STREAM: Command = Command {
@@ -55,7 +55,7 @@ const STREAM: Command = Command {
     run: Run::Read(stream),
 };
 
-const TEXT: &[&str] = &[
+const HELP_TEXT: &[&str] = &[
     "XINFO <subcommand> [<arg> [value] [opt] ...]. Subcommands are:",
     "CONSUMERS <key> <groupname>",
     "    Show consumers of <groupname>.",
@@ -68,7 +68,7 @@ const TEXT: &[&str] = &[
 ];
 
 fn help(_: &ReadCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    helping::write(reply, TEXT)
+    help::write(reply, HELP_TEXT)
 }
 
 /// Writes a map key.
@@ -156,10 +156,10 @@ fn stream(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     let stream = cx.get::<Stream>(&cx.key(&args, 2))?.ok_or(NO_SUCH_KEY)?;
     let full = full_count(&args)?;
     // Older engine versions omit fields that have no data.
-    let (none, is_whole) = (Producers::default(), cx.knows(REDIS_8_8));
-    let producers = stream.producers().or(is_whole.then_some(&none));
-    let about_producers = if producers.is_some() { 6 } else { 0 };
-    reply.map(about_producers + if full.is_some() { 9 } else { 10 });
+    let (none, include_empty) = (Producers::default(), cx.supports(REDIS_8_8));
+    let producers = stream.producers().or(include_empty.then_some(&none));
+    let producer_fields = if producers.is_some() { 6 } else { 0 };
+    reply.map(producer_fields + if full.is_some() { 9 } else { 10 });
     write_count(reply, "length", stream.len() as i64);
     write_count(reply, "radix-tree-keys", stream.node_count() as i64);
     // Streams are not stored in a radix tree. Report the node count of a minimal one.
@@ -179,7 +179,7 @@ fn stream(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     }
     if let Some(count) = full {
         let count = if count == 0 { usize::MAX } else { count };
-        info_full::write(reply, stream, count, is_whole);
+        info_full::write(reply, stream, count, include_empty);
         return Ok(());
     }
     write_count(reply, "groups", stream.group_count() as i64);

@@ -9,13 +9,13 @@ use crate::types::stream::{Consumer, Group, StreamId};
 
 /// Writes entries and groups, with at most `count` items per list. With `include_empty`,
 /// `nacked-count` is written even if it is zero.
-pub(super) fn write(reply: &mut Writer<'_>, stream: &Stream, count: usize, is_whole: bool) {
+pub(super) fn write(reply: &mut Writer<'_>, stream: &Stream, count: usize, include_empty: bool) {
     field(reply, "entries");
     write_entries(reply, stream.range(StreamId::MIN, StreamId::MAX).take(count));
     field(reply, "groups");
     reply.array(stream.group_count());
     for (name, group) in stream.groups() {
-        let released = Some(group.released().len()).filter(|count| is_whole || *count > 0);
+        let released = Some(group.released().len()).filter(|count| include_empty || *count > 0);
         reply.map(if released.is_some() { 8 } else { 7 });
         field(reply, "name");
         reply.bulk(name);

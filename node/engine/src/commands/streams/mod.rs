@@ -15,17 +15,17 @@ mod producers;
 mod range;
 mod read;
 mod read_group;
-mod reading;
-mod release;
+mod read_args;
+mod nack;
 mod trim;
 mod trimming;
-pub mod waiting;
+pub mod blocking_reads;
 
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 
-use self::producers::Sender;
+use self::producers::Idempotency;
 use crate::command::{Args, Command};
 use crate::error::CommandError;
 use crate::types::stream::StreamId;
@@ -49,7 +49,7 @@ pub(super) const COMMANDS: &[Command] = &[
     range::XREVRANGE,
     read::XREAD,
     read_group::XREADGROUP,
-    release::XNACK,
+    nack::XNACK,
     trim::XTRIM,
 ];
 
@@ -65,8 +65,8 @@ pub(crate) fn producer_of<'a>(
     at: usize,
     pairs: impl Iterator<Item = &'a [u8]>,
 ) -> Option<(&'a [u8], Vec<u8>)> {
-    let (sender, _) = Sender::parse(args, at).ok().flatten()?;
-    Some((sender.producer, sender.name_of(pairs)))
+    let (sender, _) = Idempotency::parse(args, at).ok().flatten()?;
+    Some((sender.producer, sender.idempotent_id(pairs)))
 }
 
 fn text(bytes: &[u8]) -> String {

@@ -78,14 +78,14 @@ fn xpending(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     let group = cx.get::<Stream>(&key)?.and_then(|stream| stream.group(name));
     let group = group.ok_or_else(|| no_group(key.bytes, name))?;
     match filter {
-        None => summarise(group, reply),
+        None => write_summary(group, reply),
         Some(filter) => list(group, &filter, cx.now_ms() as i64, reply),
     }
     Ok(())
 }
 
 /// Writes the summary form: the total, the lowest and highest ID, and the count per consumer.
-fn summarise(group: &Group, reply: &mut Writer<'_>) {
+fn write_summary(group: &Group, reply: &mut Writer<'_>) {
     let pending = group.pending();
     reply.array(4);
     reply.count(pending.len());

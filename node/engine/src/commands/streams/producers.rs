@@ -51,7 +51,7 @@ pub(super) const XIDMPRECORD: Command = Command {
 };
 
 /// `[IDMPAUTO producer-id | IDMP producer-id idempotent-id]`
-pub(super) const SENDER: Arg = one_of(
+pub(super) const IDEMPOTENCY: Arg = one_of(
     "idmp",
     &[
         string("producer-id").after("IDMPAUTO"),
@@ -80,24 +80,24 @@ const OTHER_ENTRY: CommandError =
 
 /// The `IDMP` or `IDMPAUTO` option of `XADD`.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Sender<'a> {
+pub(super) struct Idempotency<'a> {
     /// The producer ID.
     pub producer: &'a [u8],
     /// The idempotent ID, or `None` to derive it from the entry's contents.
-    name: Option<&'a [u8]>,
+    explicit_id: Option<&'a [u8]>,
 }
 
-impl<'a> Sender<'a> {
+impl<'a> Idempotency<'a> {
     /// Parses the option if it is at index `at`, and returns it with the number of arguments
     /// consumed.
     ///
     /// # Errors
     /// Fails if the producer ID or idempotent ID is empty.
-    pub fn parse(args: &Args<'a>, at: usize) -> Result<Option<(Sender<'a>, usize)>> {
-        let Some(word) = args.try_get(at) else { return Ok(None) };
-        let is_automatic = is(word, "idmpauto");
+    pub fn parse(args: &Args<'a>, at: usize) -> Result<Option<(Idempotency<'a>, usize)>> {
+        let Some(arg) = args.try_get(at) else { return Ok(None) };
+        let is_automatic = is(arg, "idmpauto");
         let words = if is_automatic { 2 } else { 3 };
-        if !is_automatic && !is(word, "idmp") || at + words > args.len() {
+        if !is_automatic && !is(arg, "idmp") || at + words > args.len() {
             return Ok(None);
         }
         let producer = args.get(at + 1);
@@ -110,7 +110,7 @@ impl<'a> Sender<'a> {
         let name = (!is_automatic).then(|| args.get(at + 2));
         match name {
             Some([]) => Err(NO_NAME),
-            _ => Ok(Some((Sender { producer, name }, words))),
+            _ => Ok(Some((Idempotency { producer, explicit_id: name }, words))),
         }
     }
 
@@ -118,7 +118,7 @@ impl<'a> Sender<'a> {
     ///
     /// # Errors
     /// Fails if `before` is already set.
-    pub fn only(self, before: Option<Sender<'a>>) -> Result<Option<Sender<'a>>> {
+    pub fn ensure_first(self, before: Option<Idempotency<'a>>) -> Result<Option<Idempotency<'a>>> {
         if before.is_some() { Err(TWICE) } else { Ok(Some(self)) }
     }
 
@@ -130,8 +130,8 @@ impl<'a> Sender<'a> {
 
     /// Returns the idempotent ID: the explicit one, or an order-independent hash of the field-value
     /// pairs.
-    pub fn name_of(&self, words: impl Iterator<Item = &'a [u8]>) -> Vec<u8> {
-        if let Some(name) = self.name {
+    pub fn idempotent_id(&self, words: impl Iterator<Item = &'a [u8]>) -> Vec<u8> {
+        if let Some(name) = self.explicit_id {
             return name.to_vec();
         }
         let words: Vec<&[u8]> = words.collect();
@@ -148,19 +148,19 @@ fn xcfgset(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resu
     cx.get::<Stream>(&key)?.ok_or(NO_SUCH_KEY)?;
     let (mut duration_s, mut names_max) = (None, None);
     let mut at = 2;
-    while let Some(word) = args.try_get(at) {
-        let (place, option, most, error) = if is(word, "idmp-duration") {
+    while let Some(arg) = args.try_get(at) {
+        let (target, option, max, error) = if is(arg, "idmp-duration") {
             (&mut duration_s, "IDMP-DURATION", 86_400, BAD_DURATION)
-        } else if is(word, "idmp-maxsize") {
+        } else if is(arg, "idmp-maxsize") {
             (&mut names_max, "IDMP-MAXSIZE", 10_000, BAD_SIZE)
         } else {
             return Err(SYNTAX);
         };
-        if place.is_some() {
+        if target.is_some() {
             return Err(CommandError::text(format!("ERR {option} specified multiple times")));
         }
         let value = parse_integer(args.try_get(at + 1).ok_or(SYNTAX)?)?;
-        *place = Some(u64::try_from(value).ok().filter(|n| (1..=most).contains(n)).ok_or(error)?);
+        *target = Some(u64::try_from(value).ok().filter(|n| (1..=max).contains(n)).ok_or(error)?);
         at += 2;
     }
     if duration_s.is_none() && names_max.is_none() {

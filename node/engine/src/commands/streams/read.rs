@@ -5,13 +5,13 @@ use alloc::vec::Vec;
 use quoris_resp::Writer;
 
 use super::arguments::{self, write_entries};
-use super::reading::{Kind, Reading};
+use super::read_args::{Kind, ReadArgs};
 use crate::command::{Args, Command, Run};
-use crate::commands::elements::{REPEATED, Repeated};
+use crate::commands::elements::{REPEAT_NOTE, RepeatGuard};
 use crate::context::ReadCx;
 use crate::error::{CommandError, Result};
 use crate::spec::{
-    Begin, Find, Flags, Group, KeyAccess, KeySpec, OptionWords, Spec, block, integer, key, string,
+    BeginSearch, FindKeys, Flags, Group, KeyAccess, KeySpec, KeywordOption, Spec, block, integer, key, string,
 };
 use crate::types::Stream;
 use crate::types::stream::StreamId;
@@ -25,14 +25,14 @@ pub(super) const XREAD: Command = Command {
             block("streams", &[key("key").multiple(), string("id").multiple()]).after("STREAMS"),
         ])
         .keys([Some(streams_from(1).access(KeyAccess::READ)), None, None])
-        .differs(REPEATED)
+        .differs(REPEAT_NOTE)
         .complexity("O(log(N)+M) for each stream, where N is the number of entries and M the number \
          returned")
         .flags(Flags::BLOCKING.or(Flags::MOVABLE_KEYS)),
     run: Run::Read(xread),
 };
 
-const NOT_HERE: CommandError = CommandError::fixed(
+const NEW_ID_NEEDS_GROUP: CommandError = CommandError::fixed(
     "ERR The > ID can be specified only when calling XREADGROUP using the GROUP <group> \
      <consumer> option.",
 );
@@ -42,33 +42,33 @@ const NOT_HERE: CommandError = CommandError::fixed(
 pub(super) const fn streams_from(earliest: usize) -> KeySpec {
     let others = &[("COUNT", 1), ("BLOCK", 1), ("CLAIM", 1), ("GROUP", 2)];
     KeySpec {
-        begin: Begin::Keyword(OptionWords { word: "STREAMS", from: 1, earliest, others }),
-        find: Find::Range { last: -1, step: 1, limit: 2 },
-        access: KeyAccess::UNSTATED,
+        begin: BeginSearch::Keyword(KeywordOption { word: "STREAMS", from: 1, earliest, others }),
+        find: FindKeys::Range { last: -1, step: 1, limit: 2 },
+        access: KeyAccess::DEFAULT,
     }
 }
 
 fn xread(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    let reading = Reading::parse(&args, Kind::Plain)?;
+    let request = ReadArgs::parse(&args, Kind::Plain)?;
     let mut found = Vec::new();
-    for word in reading.keys() {
-        let stream = cx.get::<Stream>(&cx.key(&args, word))?;
-        let after = after(args.get(reading.id_of(word)), stream)?;
+    for index in request.keys() {
+        let stream = cx.get::<Stream>(&cx.key(&args, index))?;
+        let after = after(args.get(request.id_index(index)), stream)?;
         let Some(stream) = stream else { continue };
         if let Some(start) = after.next().filter(|_| stream.last_entry_id() > Some(after)) {
-            found.push((word, stream, start));
+            found.push((index, stream, start));
         }
     }
     if found.is_empty() {
         reply.null_array();
         return Ok(());
     }
-    let mut repeated = Repeated::new(reply, cx.settings());
+    let mut repeated = RepeatGuard::new(reply, cx.settings());
     reply_header(reply, found.len());
-    for (word, stream, start) in found {
-        write_key(reply, args.get(word));
-        write_entries(reply, stream.range(start, StreamId::MAX).take(reading.count));
-        repeated.check(reply, args.from(reading.keys().start).take(reading.keys().len()))?;
+    for (index, stream, start) in found {
+        write_key(reply, args.get(index));
+        write_entries(reply, stream.range(start, StreamId::MAX).take(request.count));
+        repeated.check(reply, args.from(request.keys().start).take(request.keys().len()))?;
     }
     Ok(())
 }
@@ -79,7 +79,7 @@ pub(super) fn after(text: &[u8], stream: Option<&Stream>) -> Result<StreamId> {
     match text {
         b"$" => Ok(stream.map_or(StreamId::MIN, Stream::last_id)),
         b"+" => Ok(stream.map_or(StreamId::MIN, before_last)),
-        b">" => Err(NOT_HERE),
+        b">" => Err(NEW_ID_NEEDS_GROUP),
         _ => arguments::id(text, 0),
     }
 }

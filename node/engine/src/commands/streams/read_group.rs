@@ -8,7 +8,7 @@ use quoris_resp::Writer;
 
 use super::arguments::{self, write_delivered, write_entry, write_id};
 use super::read::{streams_from, write_key};
-use super::reading::{Kind, Reading};
+use super::read_args::{Kind, ReadArgs};
 use super::text;
 use crate::command::{Args, Command, Run};
 use crate::context::WriteCx;
@@ -21,7 +21,7 @@ use crate::spec::{
 };
 use crate::types::Stream;
 use crate::types::stream::StreamId;
-use crate::version::{NOT_YET, REDIS_8_8};
+use crate::version::{UPGRADE_PENDING, REDIS_8_8};
 
 /// XREADGROUP GROUP group consumer [COUNT count] [BLOCK milliseconds] [CLAIM min-idle-time] [NOACK]
 ///     STREAMS key [key …] id [id …]
@@ -61,21 +61,21 @@ const MEANINGLESS: CommandError = CommandError::fixed(
 
 /// The ID argument for one stream.
 #[derive(Clone, Copy, Debug)]
-enum From {
+enum ReadFrom {
     /// `>`: entries not yet delivered to any consumer of the group.
     New,
     /// The consumer's own pending entries, starting at this ID.
     History(StreamId),
 }
 
-impl From {
-    fn parse(text: &[u8]) -> Result<From> {
+impl ReadFrom {
+    fn parse(text: &[u8]) -> Result<ReadFrom> {
         match text {
             b"$" => Err(MEANINGLESS),
             b"+" => Err(LAST_IS_MEANINGLESS),
-            b">" => Ok(From::New),
+            b">" => Ok(ReadFrom::New),
             // Redis represents `>` internally as the maximum ID.
-            _ => Ok(arguments::id(text, 0)?.next().map_or(From::New, From::History)),
+            _ => Ok(arguments::id(text, 0)?.next().map_or(ReadFrom::New, ReadFrom::History)),
         }
     }
 }
@@ -92,32 +92,32 @@ struct Reader<'a> {
 }
 
 fn xreadgroup(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    let reading = Reading::parse(&args, Kind::Group)?;
-    if reading.claim_idle_ms.is_some() && !cx.knows(REDIS_8_8) {
-        return Err(NOT_YET);
+    let request = ReadArgs::parse(&args, Kind::Group)?;
+    if request.claim_idle_ms.is_some() && !cx.supports(REDIS_8_8) {
+        return Err(UPGRADE_PENDING);
     }
-    let (group, consumer) = reading.group.expect("XREADGROUP requires a group");
+    let (group, consumer) = request.group.expect("XREADGROUP requires a group");
     let now_ms = cx.stamp_ms() as i64;
     let reader = Reader {
         group,
         consumer,
-        count: reading.count,
-        no_ack: reading.no_ack,
-        claim_idle_ms: reading.claim_idle_ms,
+        count: request.count,
+        no_ack: request.no_ack,
+        claim_idle_ms: request.claim_idle_ms,
         now_ms,
     };
-    let mut wanted = Vec::new();
-    for word in reading.keys() {
-        let key = cx.key(&args, word);
+    let mut sources = Vec::new();
+    for index in request.keys() {
+        let key = cx.key(&args, index);
         if cx.get::<Stream>(&key)?.and_then(|stream| stream.group(group)).is_none() {
             return Err(no_group(key.bytes, group));
         }
-        wanted.push((key, From::parse(args.get(reading.id_of(word)))?));
+        sources.push((key, ReadFrom::parse(args.get(request.id_index(index)))?));
     }
-    reader.charge(cx, &wanted)?;
+    reader.charge(cx, &sources)?;
     let begun = reply.open();
     let mut answered = 0;
-    for (key, from) in wanted {
+    for (key, from) in sources {
         let stream = cx.get_mut::<Stream>(&key)?.expect("the stream exists");
         let group = stream.group_mut(group).expect("the group exists");
         let is_new = group.add_consumer(consumer, now_ms);
@@ -136,8 +136,8 @@ fn xreadgroup(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> R
         }
     }
     if answered == 0 {
-        if reading.block_ms.is_some() {
-            cx.found_nothing();
+        if request.block_ms.is_some() {
+            cx.mark_would_block();
         }
         reply.null_array();
     } else if reply.is_resp3() {
@@ -169,19 +169,19 @@ enum Delivery {
 impl Reader<'_> {
     /// Charges the allocation budget for the new pending entries and checks that the reply fits. A
     /// stream that is listed twice may return all of its pending entries again.
-    fn charge(&self, cx: &mut WriteCx<'_>, wanted: &[(Key<'_>, From)]) -> Result {
+    fn charge(&self, cx: &mut WriteCx<'_>, sources: &[(Key<'_>, ReadFrom)]) -> Result {
         let (mut meter, mut created, mut seen) = (Meter::new(cx.budget()), 0, BTreeSet::new());
-        for (key, from) in wanted {
+        for (key, from) in sources {
             let stream = cx.get::<Stream>(key)?.expect("the stream exists");
             let group = stream.group(self.group).expect("the group exists");
-            let is_repeated = wanted.len() > 1 && !seen.insert(key.bytes);
+            let is_repeated = sources.len() > 1 && !seen.insert(key.bytes);
             if is_repeated {
                 let pending = group.pending().keys().take(self.count);
                 for id in pending {
                     meter.add(stream.get(*id).map_or(32, |entry| arguments::reply_bytes(&entry)));
                 }
             }
-            let is_new = matches!(from, From::New);
+            let is_new = matches!(from, ReadFrom::New);
             if let Some(start) = group.last_id.next().filter(|_| is_new || is_repeated) {
                 for entry in stream.range(start, StreamId::MAX).take(self.count) {
                     if is_repeated {
@@ -197,16 +197,16 @@ impl Reader<'_> {
 
     /// Decides what to deliver, or returns `None` if there is nothing. A history read always gets a
     /// reply, even an empty one.
-    fn plan(&self, stream: &mut Stream, from: From) -> Option<Delivery> {
+    fn plan(&self, stream: &mut Stream, from: ReadFrom) -> Option<Delivery> {
         match (from, self.claim_idle_ms) {
-            (From::History(start), _) => Some(Delivery::Again(start)),
-            (From::New, Some(idle_ms)) => {
+            (ReadFrom::History(start), _) => Some(Delivery::Again(start)),
+            (ReadFrom::New, Some(idle_ms)) => {
                 let latest_ms = self.now_ms.saturating_sub(idle_ms);
                 let claimed = stream.claimable(self.group, latest_ms, self.count);
                 let has_new = stream.last_entry_id() > Some(stream.group(self.group)?.last_id);
                 (has_new || !claimed.is_empty()).then_some(Delivery::Claimed(claimed))
             }
-            (From::New, None) => {
+            (ReadFrom::New, None) => {
                 let last = stream.group(self.group)?.last_id;
                 let start = last.next()?;
                 (stream.last_entry_id() > Some(last)).then_some(Delivery::New(start))
@@ -264,11 +264,11 @@ impl Reader<'_> {
         &self,
         stream: &mut Stream,
         start: StreamId,
-        most: usize,
+        max_count: usize,
         reply: &mut Writer<'_>,
     ) -> Vec<StreamId> {
         let mut ids = Vec::new();
-        for entry in stream.range(start, StreamId::MAX).take(most) {
+        for entry in stream.range(start, StreamId::MAX).take(max_count) {
             if self.claim_idle_ms.is_some() {
                 write_delivered(reply, &entry, (0, 0));
             } else {

@@ -36,11 +36,11 @@ const NO_STRATEGY: CommandError =
 
 fn xtrim(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     let (options, end) = Options::parse(&args)?;
-    if end < args.len() || options.keep_missing {
+    if end < args.len() || options.no_mkstream {
         return Err(SYNTAX);
     }
     let trim = match options.trim(cx) {
-        _ if options.ask_for_nothing() => return Err(NO_STRATEGY),
+        _ if options.has_no_strategy() => return Err(NO_STRATEGY),
         trim => trim?.expect("a trimming strategy was given"),
     };
     let key = cx.key(&args, 1);

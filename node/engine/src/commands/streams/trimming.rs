@@ -42,7 +42,7 @@ pub(super) struct Options {
     approximate: bool,
     limit: Option<u64>,
     references: Option<References>,
-    pub keep_missing: bool,
+    pub no_mkstream: bool,
 }
 
 impl Options {
@@ -63,25 +63,25 @@ impl Options {
     /// # Errors
     /// Fails if an option has an invalid value or conflicts with another.
     pub fn parse_from(&mut self, args: &Args<'_>, mut at: usize) -> Result<usize> {
-        while let Some(word) = args.try_get(at) {
+        while let Some(arg) = args.try_get(at) {
             let more = at + 1 < args.len();
-            let known = match word.len() {
-                5 if more && options::is(word, "limit") => {
+            let consumed = match arg.len() {
+                5 if more && options::is(arg, "limit") => {
                     self.parse_limit(args.get(at + 1))?;
                     2
                 }
-                5 if more && options::is(word, "minid") => self.parse_threshold(args, at)?,
-                6 if more && options::is(word, "maxlen") => self.parse_threshold(args, at)?,
-                10 if options::is(word, "nomkstream") => {
-                    self.keep_missing = true;
+                5 if more && options::is(arg, "minid") => self.parse_threshold(args, at)?,
+                6 if more && options::is(arg, "maxlen") => self.parse_threshold(args, at)?,
+                10 if options::is(arg, "nomkstream") => {
+                    self.no_mkstream = true;
                     1
                 }
-                _ => usize::from(self.parse_references(word)),
+                _ => usize::from(self.parse_references(arg)),
             };
-            if known == 0 {
+            if consumed == 0 {
                 break;
             }
-            at += known;
+            at += consumed;
         }
         Ok(at)
     }
@@ -99,27 +99,27 @@ impl Options {
         }
         let operator = at + 2 < args.len() && matches!(args.get(at + 1), b"~" | b"=");
         self.approximate = operator && args.get(at + 1) == b"~";
-        let words = 2 + usize::from(operator);
-        let text = args.get(at + words - 1);
+        let arg_count = 2 + usize::from(operator);
+        let text = args.get(at + arg_count - 1);
         self.threshold = Some(if options::is(args.get(at), "maxlen") {
-            let most = options::integer(text)?;
-            Threshold::Length(u64::try_from(most).map_err(|_| NEGATIVE_LENGTH)?)
+            let max_len = options::integer(text)?;
+            Threshold::Length(u64::try_from(max_len).map_err(|_| NEGATIVE_LENGTH)?)
         } else {
             Threshold::Id(arguments::id(text, 0)?)
         });
-        Ok(words)
+        Ok(arg_count)
     }
 
     /// Parses a reference policy and returns whether it did. A second policy is not treated as an
     /// option.
-    fn parse_references(&mut self, word: &[u8]) -> bool {
-        let found = references(word).filter(|_| self.references.is_none());
+    fn parse_references(&mut self, arg: &[u8]) -> bool {
+        let found = references(arg).filter(|_| self.references.is_none());
         self.references = found.or(self.references);
         found.is_some()
     }
 
     /// Returns whether neither a threshold nor a non-zero `LIMIT` was given.
-    pub fn ask_for_nothing(&self) -> bool {
+    pub fn has_no_strategy(&self) -> bool {
         self.threshold.is_none() && self.limit.unwrap_or(0) == 0
     }
 
@@ -143,7 +143,7 @@ impl Options {
         };
         let references = self.references.unwrap_or_default();
         // `DELREF` and `ACKED` check every entry anyway, so they always trim exactly.
-        let is_exact = references != References::Keep && cx.knows(REDIS_8_8);
+        let is_exact = references != References::Keep && cx.supports(REDIS_8_8);
         let approximate = self.approximate && !is_exact;
         Ok(Some(Trim { threshold, approximate, limit, references }))
     }
@@ -158,11 +158,11 @@ fn default_limit(settings: &Settings) -> u64 {
 }
 
 /// Parses `KEEPREF`, `DELREF` or `ACKED`.
-pub(super) fn references(word: &[u8]) -> Option<References> {
+pub(super) fn references(arg: &[u8]) -> Option<References> {
     match () {
-        () if options::is(word, "keepref") => Some(References::Keep),
-        () if options::is(word, "delref") => Some(References::Delete),
-        () if options::is(word, "acked") => Some(References::Acknowledged),
+        () if options::is(arg, "keepref") => Some(References::Keep),
+        () if options::is(arg, "delref") => Some(References::Delete),
+        () if options::is(arg, "acked") => Some(References::Acknowledged),
         () => None,
     }
 }

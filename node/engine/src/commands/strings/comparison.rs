@@ -28,7 +28,7 @@ pub(super) struct Comparison<'a> {
 
 impl<'a> Comparison<'a> {
     /// Parses an option name and its operand.
-    pub fn of_option(word: &[u8], other: &'a [u8]) -> Option<Comparison<'a>> {
+    pub fn from_option(word: &[u8], other: &'a [u8]) -> Option<Comparison<'a>> {
         let (by_digest, equal) = match word {
             _ if is(word, "ifeq") => (false, true),
             _ if is(word, "ifne") => (false, false),
@@ -40,7 +40,7 @@ impl<'a> Comparison<'a> {
     }
 
     /// Returns whether both conditions use the same option.
-    pub fn is_like(self, other: Comparison<'_>) -> bool {
+    pub fn is_same_option(self, other: Comparison<'_>) -> bool {
         (self.by_digest, self.equal) == (other.by_digest, other.equal)
     }
 
@@ -75,7 +75,7 @@ mod tests {
 
     /// The first vector comes from a Redis bug report, and the second from the XXH3 test suite.
     #[test]
-    fn digests_are_those_of_redis() {
+    fn digests_match_redis() {
         let leading_zeros = b"v8lf0c11xh8ymlqztfd3eeq16kfn4sspw7fqmnuuq3k3t75em5wdizgcdw7uc26nnf961u2jkfzkjytls2kwlj7626sd";
         for (text, expected) in
             [(&leading_zeros[..], "00006c38adf31777"), (b"", "2d06800538d394c2")]

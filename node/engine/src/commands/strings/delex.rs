@@ -69,7 +69,7 @@ fn delex(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result
     let deletes = match (cx.value(&key), args.try_get(2), args.try_get(3)) {
         (None, _, _) => false,
         (Some(ValueRef::String(string)), Some(word), Some(other)) => {
-            Comparison::of_option(word, other).ok_or(BAD_CONDITION)?.holds(Some(string))?
+            Comparison::from_option(word, other).ok_or(BAD_CONDITION)?.holds(Some(string))?
         }
         (Some(_), Some(_), _) => return Err(NOT_A_STRING),
         (Some(_), None, _) => true,

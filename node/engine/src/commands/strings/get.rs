@@ -3,7 +3,7 @@
 use quoris_resp::Writer;
 
 use crate::command::{Args, Command, Run};
-use crate::commands::elements::{REPEATED, Repeated};
+use crate::commands::elements::{REPEAT_NOTE, RepeatGuard};
 use crate::context::ReadCx;
 use crate::error::Result;
 use crate::keyspace::{StringRef, ValueRef};
@@ -30,7 +30,7 @@ pub(super) const MGET: Command = Command {
     spec: Spec::new("mget", Group::String, "1.0.0", "Returns the string values of several keys.")
         .tips(&["request_policy:multi_shard"])
         .args(&[key("key").multiple()])
-        .differs(REPEATED)
+        .differs(REPEAT_NOTE)
         .flags(Flags::FAST)
         .complexity("O(N) where N is the number of keys to retrieve."),
     run: Run::Read(mget),
@@ -51,10 +51,10 @@ fn strlen(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
 
 /// Keys that are not strings are reported as null.
 fn mget(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    let mut repeated = Repeated::new(reply, cx.settings());
+    let mut repeated = RepeatGuard::new(reply, cx.settings());
     reply.array(args.len() - 1);
-    for word in 1..args.len() {
-        match cx.value(&cx.key(&args, word)) {
+    for index in 1..args.len() {
+        match cx.value(&cx.key(&args, index)) {
             Some(ValueRef::String(string)) => write_string(string, reply),
             _ => reply.null(),
         }

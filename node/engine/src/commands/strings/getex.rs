@@ -4,7 +4,7 @@ use quoris_resp::Writer;
 
 use super::get::write_string;
 use crate::command::{Args, Command, Run};
-use crate::commands::expiry_options::{LIFETIME_OR_PERSIST, TimeUnit, positive_time};
+use crate::commands::expiry_options::{EXPIRATION_OR_PERSIST, TimeUnit, positive_time};
 use crate::commands::options::is;
 use crate::context::WriteCx;
 use crate::effects::EventClass;
@@ -22,7 +22,7 @@ pub(super) const GETDEL: Command = Command {
 /// GETEX key [EX s | PX ms | EXAT s | PXAT ms | PERSIST]
 pub(super) const GETEX: Command = Command {
     spec: Spec::new("getex", Group::String, "6.2.0", "Returns the string value of a key and optionally changes its TTL.")
-        .args(&[key("key").access(KeyAccess::UPDATE), LIFETIME_OR_PERSIST])
+        .args(&[key("key").access(KeyAccess::UPDATE), EXPIRATION_OR_PERSIST])
         .flags(Flags::FAST),
     run: Run::Write(getex),
 };
@@ -41,38 +41,38 @@ fn getdel(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resul
 }
 
 #[derive(Clone, Copy)]
-enum Lifetime<'a> {
+enum TtlOption<'a> {
     Unchanged,
-    Forever,
-    Until(TimeUnit, &'a [u8]),
+    Persist,
+    Expire(TimeUnit, &'a [u8]),
 }
 
-fn lifetime<'a>(args: &Args<'a>) -> Result<Lifetime<'a>> {
-    let mut lifetime = Lifetime::Unchanged;
+fn parse_ttl_option<'a>(args: &Args<'a>) -> Result<TtlOption<'a>> {
+    let mut ttl = TtlOption::Unchanged;
     let mut at = 2;
-    while let Some(word) = args.try_get(at) {
+    while let Some(arg) = args.try_get(at) {
         at += 1;
-        if is(word, "persist") {
-            if matches!(lifetime, Lifetime::Until(..)) {
+        if is(arg, "persist") {
+            if matches!(ttl, TtlOption::Expire(..)) {
                 return Err(SYNTAX);
             }
-            lifetime = Lifetime::Forever;
+            ttl = TtlOption::Persist;
         } else {
-            let unit = TimeUnit::of_option(word).ok_or(SYNTAX)?;
-            match lifetime {
-                Lifetime::Unchanged => {}
-                Lifetime::Until(before, _) if before == unit => {}
+            let unit = TimeUnit::from_option(arg).ok_or(SYNTAX)?;
+            match ttl {
+                TtlOption::Unchanged => {}
+                TtlOption::Expire(before, _) if before == unit => {}
                 _ => return Err(SYNTAX),
             }
-            lifetime = Lifetime::Until(unit, args.try_get(at).ok_or(SYNTAX)?);
+            ttl = TtlOption::Expire(unit, args.try_get(at).ok_or(SYNTAX)?);
             at += 1;
         }
     }
-    Ok(lifetime)
+    Ok(ttl)
 }
 
 fn getex(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    let lifetime = lifetime(&args)?;
+    let ttl = parse_ttl_option(&args)?;
     let key = cx.key(&args, 1);
     match cx.string(&key)? {
         None => {
@@ -81,14 +81,14 @@ fn getex(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result
         }
         Some(string) => write_string(string, reply),
     }
-    match lifetime {
-        Lifetime::Unchanged => {}
-        Lifetime::Forever => {
+    match ttl {
+        TtlOption::Unchanged => {}
+        TtlOption::Persist => {
             if cx.persist(&key) {
                 cx.changed(&key, EventClass::Generic, "persist");
             }
         }
-        Lifetime::Until(unit, text) => {
+        TtlOption::Expire(unit, text) => {
             let at_ms = positive_time(text, unit, cx.stamp_ms(), "getex")?;
             if at_ms <= cx.now_ms() {
                 cx.remove(&key);

@@ -9,7 +9,7 @@ use quoris_resp::Writer;
 
 use crate::command::{Args, Command, Run};
 use crate::commands::decimal::Decimal;
-use crate::commands::expiry_options::{LIFETIME_OR_PERSIST, TimeUnit, positive_time};
+use crate::commands::expiry_options::{EXPIRATION_OR_PERSIST, TimeUnit, positive_time};
 use crate::commands::options::{integer_or, is};
 use crate::context::{Expiry, WriteCx};
 use crate::effects::EventClass;
@@ -33,7 +33,7 @@ pub(super) const INCREX: Command = Command {
         token("saturate", "SATURATE").optional(),
         string("lowerbound").after("LBOUND").optional(),
         string("upperbound").after("UBOUND").optional(),
-        LIFETIME_OR_PERSIST,
+        EXPIRATION_OR_PERSIST,
         token("enx", "ENX").optional(),
     ])
     .differs(
@@ -68,8 +68,8 @@ struct Options<'a> {
     lower: Option<&'a [u8]>,
     upper: Option<&'a [u8]>,
     saturates: bool,
-    lifetime: Option<Lifetime<'a>>,
-    only_if_none: bool,
+    ttl: Option<TtlOption<'a>>,
+    enx: bool,
 }
 
 #[derive(Clone, Copy)]
@@ -89,9 +89,9 @@ impl By {
 }
 
 #[derive(Clone, Copy)]
-enum Lifetime<'a> {
-    Forever,
-    Until(TimeUnit, &'a [u8]),
+enum TtlOption<'a> {
+    Persist,
+    Expire(TimeUnit, &'a [u8]),
 }
 
 impl<'a> Options<'a> {
@@ -103,9 +103,9 @@ impl<'a> Options<'a> {
             let repeated = if is(word, "saturate") {
                 mem::replace(&mut options.saturates, true)
             } else if is(word, "enx") {
-                mem::replace(&mut options.only_if_none, true)
+                mem::replace(&mut options.enx, true)
             } else if is(word, "persist") {
-                options.lifetime.replace(Lifetime::Forever).is_some()
+                options.ttl.replace(TtlOption::Persist).is_some()
             } else {
                 let value = args.try_get(at).ok_or(SYNTAX)?;
                 at += 1;
@@ -120,27 +120,27 @@ impl<'a> Options<'a> {
                 } else if is(word, "ubound") {
                     options.upper.replace(value).is_some()
                 } else {
-                    let unit = TimeUnit::of_option(word).ok_or(SYNTAX)?;
-                    options.lifetime.replace(Lifetime::Until(unit, value)).is_some()
+                    let unit = TimeUnit::from_option(word).ok_or(SYNTAX)?;
+                    options.ttl.replace(TtlOption::Expire(unit, value)).is_some()
                 }
             };
             if repeated {
                 return Err(SYNTAX);
             }
         }
-        match options.lifetime {
-            Some(Lifetime::Forever) if options.only_if_none => Err(SYNTAX),
+        match options.ttl {
+            Some(TtlOption::Persist) if options.enx => Err(SYNTAX),
             _ => Ok(options),
         }
     }
 
     /// Returns the TTL change to apply if the value changes. The caller handles `ENX`.
     fn expiry(&self, now_ms: u64) -> Result<Expiry> {
-        match self.lifetime {
-            None if self.only_if_none => Err(NO_EXPIRY),
+        match self.ttl {
+            None if self.enx => Err(NO_EXPIRY),
             None => Ok(Expiry::Keep),
-            Some(Lifetime::Forever) => Ok(Expiry::Clear),
-            Some(Lifetime::Until(unit, text)) => {
+            Some(TtlOption::Persist) => Ok(Expiry::Clear),
+            Some(TtlOption::Expire(unit, text)) => {
                 positive_time(text, unit, now_ms, "increx").map(Expiry::At)
             }
         }
@@ -159,7 +159,7 @@ impl Step {
         if let Some(By::Float(by)) = options.by {
             let bound = |text: Option<&[u8]>, none: f64, error: CommandError| match text {
                 Some(text) => Decimal::parse(text).ok_or(error),
-                None => Ok(Decimal::Rough(none)),
+                None => Ok(Decimal::Approximate(none)),
             };
             let lower = bound(lower, f64::MIN, LOWER_NOT_FLOAT)?;
             let upper = bound(upper, f64::MAX, UPPER_NOT_FLOAT)?;
@@ -186,7 +186,7 @@ fn increx(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resul
     let mut expiry = options.expiry(cx.stamp_ms())?;
     let key = cx.key(&args, 1);
     let old_expiry = cx.entry(&key).and_then(Entry::expire_at_ms);
-    if options.only_if_none && old_expiry.is_some() {
+    if options.enx && old_expiry.is_some() {
         expiry = Expiry::Keep;
     }
     match step {

@@ -10,7 +10,7 @@ use crate::commands::options::{integer as parse_integer, is};
 use crate::context::ReadCx;
 use crate::error::{CommandError, Result, SYNTAX};
 use crate::keyspace::{StringRef, ValueRef};
-use crate::spec::{Find, Group, KeyAccess, KeySpec, Spec, integer, key, token};
+use crate::spec::{FindKeys, Group, KeyAccess, KeySpec, Spec, integer, key, token};
 
 /// LCS key1 key2 [LEN] [IDX] [MINMATCHLEN min-match-len] [WITHMATCHLEN]
 pub(super) const LCS: Command = Command {
@@ -30,7 +30,7 @@ pub(super) const LCS: Command = Command {
 
 /// One key spec covers both keys, as in Redis.
 const BOTH: KeySpec = KeySpec {
-    find: Find::Range { last: 1, step: 1, limit: 0 },
+    find: FindKeys::Range { last: 1, step: 1, limit: 0 },
     ..KeySpec::single(1).access(KeyAccess::READ)
 };
 

@@ -6,12 +6,12 @@ use quoris_resp::Writer;
 
 use super::set::{Options, store};
 use crate::command::{Args, Command, Run};
-use crate::commands::expiry_options::LIFETIME_OR_KEEPTTL;
+use crate::commands::expiry_options::EXPIRATION_OR_KEEPTTL;
 use crate::commands::options;
 use crate::context::{Expiry, WriteCx};
 use crate::error::{CommandError, Result, SYNTAX};
 use crate::spec::{
-    Find, Flags, Group, KeyAccess, KeySpec, Spec, block, integer, key, one_of, string, token,
+    FindKeys, Flags, Group, KeyAccess, KeySpec, Spec, block, integer, key, one_of, string, token,
 };
 
 /// MSET key value [key value …]
@@ -57,11 +57,11 @@ pub(super) const MSETEX: Command = Command {
         integer("numkeys"),
         block("data", &[key("key").access(KeyAccess::OVERWRITE), string("value")]).multiple(),
         one_of("condition", &[token("nx", "NX"), token("xx", "XX")]).optional(),
-        LIFETIME_OR_KEEPTTL,
+        EXPIRATION_OR_KEEPTTL,
     ])
     .keys([
         Some(KeySpec {
-            find: Find::Count { first: 1, step: 2 },
+            find: FindKeys::Count { first: 1, step: 2 },
             ..KeySpec::single(1).access(KeyAccess::OVERWRITE)
         }),
         None,
@@ -84,7 +84,7 @@ fn mset(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result 
 
 fn msetnx(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     check_pairs(&args, "msetnx")?;
-    let free = (1..args.len()).step_by(2).all(|word| cx.entry(&cx.key(&args, word)).is_none());
+    let free = (1..args.len()).step_by(2).all(|index| cx.entry(&cx.key(&args, index)).is_none());
     if free {
         store_all(cx, &args, 1..args.len(), Expiry::Clear);
     }
@@ -99,29 +99,29 @@ fn check_pairs(args: &Args<'_>, name: &str) -> Result {
 fn msetex(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     let count = i32::try_from(options::integer_or(args.get(1), BAD_COUNT)?).ok();
     let count = count.filter(|count| *count > 0).ok_or(BAD_COUNT)? as usize;
-    let words = 2..2 + 2 * count;
-    if words.end > args.len() {
+    let pair_args = 2..2 + 2 * count;
+    if pair_args.end > args.len() {
         return Err(OTHER_COUNT);
     }
-    let options = Options::parse(&args, words.end)?;
+    let options = Options::parse(&args, pair_args.end)?;
     if options.get || options.comparison.is_some() {
         return Err(SYNTAX);
     }
     let expiry = options.expiry(cx.stamp_ms(), "msetex")?;
-    let mut keys = words.clone().step_by(2);
+    let mut keys = pair_args.clone().step_by(2);
     let stores = options
         .exists
-        .is_none_or(|wanted| keys.all(|word| cx.entry(&cx.key(&args, word)).is_some() == wanted));
+        .is_none_or(|must_exist| keys.all(|index| cx.entry(&cx.key(&args, index)).is_some() == must_exist));
     if stores {
-        store_all(cx, &args, words, expiry);
+        store_all(cx, &args, pair_args, expiry);
     }
     reply.integer(i64::from(stores));
     Ok(())
 }
 
-fn store_all(cx: &mut WriteCx<'_>, args: &Args<'_>, words: Range<usize>, expiry: Expiry) {
-    for word in words.step_by(2) {
-        let key = cx.key(args, word);
-        store(cx, &key, args.get(word + 1), expiry);
+fn store_all(cx: &mut WriteCx<'_>, args: &Args<'_>, pair_args: Range<usize>, expiry: Expiry) {
+    for index in pair_args.step_by(2) {
+        let key = cx.key(args, index);
+        store(cx, &key, args.get(index + 1), expiry);
     }
 }

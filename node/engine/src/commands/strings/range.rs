@@ -66,15 +66,15 @@ fn append(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resul
 fn setrange(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     let offset = usize::try_from(parse_integer(args.get(2))?).map_err(|_| OFFSET_OUT_OF_RANGE)?;
     let key = cx.key(&args, 1);
-    let piece = args.get(3);
+    let patch = args.get(3);
     let old = cx.string(&key)?.map_or(0, StringRef::len);
-    if piece.is_empty() {
+    if patch.is_empty() {
         reply.count(old);
         return Ok(());
     }
-    let end = offset.checked_add(piece.len()).ok_or(STRING_TOO_LONG)?;
+    let end = offset.checked_add(patch.len()).ok_or(STRING_TOO_LONG)?;
     check_len(cx, end)?;
-    cx.extend_string(&key, end)?[offset..end].copy_from_slice(piece);
+    cx.extend_string(&key, end)?[offset..end].copy_from_slice(patch);
     cx.changed(&key, EventClass::String, "setrange");
     reply.count(old.max(end));
     Ok(())
@@ -93,17 +93,17 @@ fn check_len(cx: &WriteCx<'_>, len: usize) -> Result {
 fn getrange(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     let (start, end) = (parse_integer(args.get(2))?, parse_integer(args.get(3))?);
     let string = cx.string(&cx.key(&args, 1))?.unwrap_or(StringRef::Bytes(b""));
-    string.with_bytes(|bytes| reply.bulk(part(bytes, start, end)));
+    string.with_bytes(|bytes| reply.bulk(substring(bytes, start, end)));
     Ok(())
 }
 
 /// Returns the bytes in the inclusive range `start..=end`. Negative offsets count from the end.
-fn part(bytes: &[u8], start: i64, end: i64) -> &[u8] {
+fn substring(bytes: &[u8], start: i64, end: i64) -> &[u8] {
     if start < 0 && end < 0 && start > end {
         return b"";
     }
     let len = bytes.len() as i64;
-    let place = |at: i64| if at < 0 { (len.saturating_add(at)).max(0) } else { at };
-    let (start, end) = (place(start), place(end).min(len - 1));
+    let resolve = |at: i64| if at < 0 { (len.saturating_add(at)).max(0) } else { at };
+    let (start, end) = (resolve(start), resolve(end).min(len - 1));
     if start > end { b"" } else { &bytes[start as usize..=end as usize] }
 }

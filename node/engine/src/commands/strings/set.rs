@@ -5,14 +5,14 @@ use quoris_resp::Writer;
 use super::comparison::{self, Comparison};
 use super::get::write_string;
 use crate::command::{Args, Command, Run};
-use crate::commands::expiry_options::{LIFETIME_OR_KEEPTTL, TimeUnit, positive_time};
+use crate::commands::expiry_options::{EXPIRATION_OR_KEEPTTL, TimeUnit, positive_time};
 use crate::commands::options::is;
 use crate::context::{Expiry, WriteCx};
 use crate::effects::EventClass;
 use crate::error::{Result, SYNTAX};
 use crate::keyspace::Key;
 use crate::spec::{Flags, Group, KeyAccess, Spec, integer, key, one_of, string, token};
-use crate::version::{NOT_YET, REDIS_8_8};
+use crate::version::{UPGRADE_PENDING, REDIS_8_8};
 
 /// SET key value [NX | XX | IFEQ value | IFNE value | IFDEQ digest | IFDNE digest] [GET]
 /// [EX s | PX ms | EXAT s | PXAT ms | KEEPTTL]
@@ -34,7 +34,7 @@ pub(super) const SET: Command = Command {
             )
             .optional(),
             token("get", "GET").optional(),
-            LIFETIME_OR_KEEPTTL,
+            EXPIRATION_OR_KEEPTTL,
         ])
         .flags(Flags::DENYOOM),
     run: Run::Write(set),
@@ -78,11 +78,11 @@ pub(super) const GETSET: Command = Command {
 };
 
 #[derive(Clone, Copy, Default)]
-enum Lifetime<'a> {
+enum TtlOption<'a> {
     #[default]
-    Forever,
+    Clear,
     Keep,
-    Until(TimeUnit, &'a [u8]),
+    Expire(TimeUnit, &'a [u8]),
 }
 
 /// The options of `SET`.
@@ -92,7 +92,7 @@ pub(super) struct Options<'a> {
     pub exists: Option<bool>,
     /// `IFEQ`, `IFNE`, `IFDEQ` or `IFDNE`. It may be followed by `NX` or `XX`.
     pub comparison: Option<Comparison<'a>>,
-    lifetime: Lifetime<'a>,
+    ttl: TtlOption<'a>,
     /// `GET`: reply with the previous value.
     pub get: bool,
     /// Whether a comparison is followed by another condition, which older engine versions reject.
@@ -106,37 +106,37 @@ impl<'a> Options<'a> {
     /// `ERR syntax error`.
     pub fn parse(args: &Args<'a>, mut at: usize) -> Result<Options<'a>> {
         let mut options = Options::default();
-        while let Some(word) = args.try_get(at) {
+        while let Some(arg) = args.try_get(at) {
             let value = args.try_get(at + 1);
             at += 1;
-            if is(word, "get") {
+            if is(arg, "get") {
                 options.get = true;
-            } else if is(word, "nx") || is(word, "xx") {
-                let exists = is(word, "xx");
+            } else if is(arg, "nx") || is(arg, "xx") {
+                let exists = is(arg, "xx");
                 if options.exists.replace(exists).is_some_and(|before| before != exists) {
                     return Err(SYNTAX);
                 }
                 options.combines |= options.comparison.is_some();
-            } else if let Some(given) = value.and_then(|value| Comparison::of_option(word, value)) {
+            } else if let Some(given) = value.and_then(|value| Comparison::from_option(arg, value)) {
                 let before = options.comparison.replace(given);
-                if options.exists.is_some() || before.is_some_and(|before| !before.is_like(given)) {
+                if options.exists.is_some() || before.is_some_and(|before| !before.is_same_option(given)) {
                     return Err(SYNTAX);
                 }
                 options.combines |= before.is_some();
                 at += 1;
-            } else if is(word, "keepttl") {
-                if matches!(options.lifetime, Lifetime::Until(..)) {
+            } else if is(arg, "keepttl") {
+                if matches!(options.ttl, TtlOption::Expire(..)) {
                     return Err(SYNTAX);
                 }
-                options.lifetime = Lifetime::Keep;
+                options.ttl = TtlOption::Keep;
             } else {
-                let unit = TimeUnit::of_option(word).ok_or(SYNTAX)?;
-                match options.lifetime {
-                    Lifetime::Forever => {}
-                    Lifetime::Until(before, _) if before == unit => {}
+                let unit = TimeUnit::from_option(arg).ok_or(SYNTAX)?;
+                match options.ttl {
+                    TtlOption::Clear => {}
+                    TtlOption::Expire(before, _) if before == unit => {}
                     _ => return Err(SYNTAX),
                 }
-                options.lifetime = Lifetime::Until(unit, value.ok_or(SYNTAX)?);
+                options.ttl = TtlOption::Expire(unit, value.ok_or(SYNTAX)?);
                 at += 1;
             }
         }
@@ -144,8 +144,8 @@ impl<'a> Options<'a> {
     }
 
     /// Returns whether the key satisfies all conditions.
-    fn hold(&self, cx: &WriteCx<'_>, key: &Key<'_>) -> Result<bool> {
-        if self.exists.is_some_and(|wanted| cx.entry(key).is_some() != wanted) {
+    fn conditions_hold(&self, cx: &WriteCx<'_>, key: &Key<'_>) -> Result<bool> {
+        if self.exists.is_some_and(|must_exist| cx.entry(key).is_some() != must_exist) {
             return Ok(false);
         }
         self.comparison.map_or(Ok(true), |comparison| comparison.holds(cx.string(key)?))
@@ -157,10 +157,10 @@ impl<'a> Options<'a> {
     /// # Errors
     /// Fails if the time is not a positive integer or overflows.
     pub fn expiry(&self, now_ms: u64, name: &str) -> Result<Expiry> {
-        Ok(match self.lifetime {
-            Lifetime::Forever => Expiry::Clear,
-            Lifetime::Keep => Expiry::Keep,
-            Lifetime::Until(unit, text) => Expiry::At(positive_time(text, unit, now_ms, name)?),
+        Ok(match self.ttl {
+            TtlOption::Clear => Expiry::Clear,
+            TtlOption::Keep => Expiry::Keep,
+            TtlOption::Expire(unit, text) => Expiry::At(positive_time(text, unit, now_ms, name)?),
         })
     }
 }
@@ -173,14 +173,14 @@ fn set(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
         return Ok(());
     }
     let options = Options::parse(&args, 3)?;
-    if options.combines && !cx.knows(REDIS_8_8) {
-        return Err(NOT_YET);
+    if options.combines && !cx.supports(REDIS_8_8) {
+        return Err(UPGRADE_PENDING);
     }
     let expiry = options.expiry(cx.stamp_ms(), "set")?;
     if options.get {
         write_old(cx, &key, reply)?;
     }
-    let stores = options.hold(cx, &key)?;
+    let stores = options.conditions_hold(cx, &key)?;
     if stores {
         store(cx, &key, args.get(2), expiry);
     }
@@ -203,14 +203,14 @@ fn setnx(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result
 }
 
 fn setex(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    set_until(cx, args, reply, TimeUnit::Seconds, "setex")
+    set_with_ttl(cx, args, reply, TimeUnit::Seconds, "setex")
 }
 
 fn psetex(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    set_until(cx, args, reply, TimeUnit::Milliseconds, "psetex")
+    set_with_ttl(cx, args, reply, TimeUnit::Milliseconds, "psetex")
 }
 
-fn set_until(
+fn set_with_ttl(
     cx: &mut WriteCx<'_>,
     args: Args<'_>,
     reply: &mut Writer<'_>,

@@ -4,7 +4,7 @@ use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
 use super::ACTIVE_TIMES;
-use crate::rdb::input::{Form, Input};
+use crate::rdb::input::{LengthForm, Input};
 use crate::rdb::record::AUXILIARY;
 use crate::rdb::{RdbError, kind, listpack};
 use crate::types::Element;
@@ -24,7 +24,7 @@ pub(in crate::rdb) fn load(version: u8, input: &mut Input<'_>) -> Result<Stream,
     }
     stream.set_last_id(last_id);
     stream.set_entries_added(len);
-    if version != kind::STREAM_OF_5 {
+    if version != kind::STREAM_5_0 {
         load_id(input)?;
         stream.set_max_deleted_id(load_id(input)?);
         stream.set_entries_added(input.length()?);
@@ -34,13 +34,13 @@ pub(in crate::rdb) fn load(version: u8, input: &mut Input<'_>) -> Result<Stream,
     for _ in 0..count {
         groups.push((input.string()?, load_group(version, input, &stream)?));
     }
-    if version == kind::STREAM_OF_7_0 && form == Form::Widest {
+    if version == kind::STREAM_7_0 && form == LengthForm::Widest {
         load_active_times(input, groups.iter_mut().map(|(_, group)| group))?;
     }
     if !groups.into_iter().all(|(name, group)| stream.add_group(&name, group)) {
         return Err(BAD_GROUP);
     }
-    if matches!(version, kind::STREAM_OF_8_6 | kind::STREAM_OF_8_8) {
+    if matches!(version, kind::STREAM_8_6 | kind::STREAM_8_8) {
         load_producers(input, &mut stream)?;
     }
     Ok(stream)
@@ -118,11 +118,11 @@ pub(super) fn load_id(input: &mut Input<'_>) -> Result<StreamId, RdbError> {
 }
 
 /// A cursor over the decoded elements of a node's listpack.
-struct Words<'a, 'e> {
+struct ElementCursor<'a, 'e> {
     rest: &'e [Element<'a>],
 }
 
-impl<'a, 'e> Words<'a, 'e> {
+impl<'a, 'e> ElementCursor<'a, 'e> {
     fn integer(&mut self) -> Result<i64, RdbError> {
         match self.take(1)? {
             [Element::Integer(value)] => Ok(*value),
@@ -144,18 +144,18 @@ impl<'a, 'e> Words<'a, 'e> {
 }
 
 fn load_node(master: StreamId, elements: &[Element<'_>]) -> Result<Node, RdbError> {
-    let mut words = Words { rest: elements };
-    let (live, deleted) = (words.count()?, words.count()?);
-    let count = words.count()?;
-    let fields = words.take(count)?;
-    if words.integer()? != 0 || live + deleted == 0 {
+    let mut cursor = ElementCursor { rest: elements };
+    let (live, deleted) = (cursor.count()?, cursor.count()?);
+    let count = cursor.count()?;
+    let fields = cursor.take(count)?;
+    if cursor.integer()? != 0 || live + deleted == 0 {
         return Err(BAD_NODE);
     }
     let mut node = Node::new(fields.iter().copied());
     let mut last = None;
     for _ in 0..live + deleted {
         let live_before = node.live();
-        let id = load_entry(master, &mut words, fields, &mut node)?;
+        let id = load_entry(master, &mut cursor, fields, &mut node)?;
         if node.live() == live_before {
             continue;
         }
@@ -164,43 +164,43 @@ fn load_node(master: StreamId, elements: &[Element<'_>]) -> Result<Node, RdbErro
         }
         last = Some(id);
     }
-    if words.rest.is_empty() && node.live() == live as u64 { Ok(node) } else { Err(BAD_NODE) }
+    if cursor.rest.is_empty() && node.live() == live as u64 { Ok(node) } else { Err(BAD_NODE) }
 }
 
 /// Reads an entry into its node, and returns its id.
 fn load_entry(
     master: StreamId,
-    words: &mut Words<'_, '_>,
+    cursor: &mut ElementCursor<'_, '_>,
     master_fields: &[Element<'_>],
     node: &mut Node,
 ) -> Result<StreamId, RdbError> {
-    let flags = words.integer()?;
+    let flags = cursor.integer()?;
     let (deleted, same) = match flags {
         0..=3 => (flags & 1 != 0, flags & 2 != 0),
         _ => return Err(BAD_NODE),
     };
-    let (ms, seq) = (words.integer()? as u64, words.integer()? as u64);
+    let (ms, seq) = (cursor.integer()? as u64, cursor.integer()? as u64);
     let id = StreamId { ms: master.ms.wrapping_add(ms), seq: master.seq.wrapping_add(seq) };
     let at = node.back();
-    let count = if same { master_fields.len() } else { words.count()? };
+    let count = if same { master_fields.len() } else { cursor.count()? };
     if same {
-        let values = words.take(count)?;
+        let values = cursor.take(count)?;
         let pairs = master_fields.iter().copied().zip(values.iter().copied());
         node.push(master, id, pairs);
     } else {
-        let pairs = words.take(count.checked_mul(2).ok_or(BAD_NODE)?)?;
+        let pairs = cursor.take(count.checked_mul(2).ok_or(BAD_NODE)?)?;
         node.push(master, id, pairs.as_chunks::<2>().0.iter().map(|pair| (pair[0], pair[1])));
     }
     if deleted {
         node.delete(at);
     }
     let elements = listpack_elements(count, same);
-    if words.integer()? == elements as i64 { Ok(id) } else { Err(BAD_NODE) }
+    if cursor.integer()? == elements as i64 { Ok(id) } else { Err(BAD_NODE) }
 }
 
 fn load_group(version: u8, input: &mut Input<'_>, stream: &Stream) -> Result<Group, RdbError> {
     let last_id = load_id(input)?;
-    let entries_read = if version == kind::STREAM_OF_5 {
+    let entries_read = if version == kind::STREAM_5_0 {
         stream.entries_up_to(last_id)
     } else {
         load_entries_read(input)?
@@ -217,7 +217,7 @@ fn load_group(version: u8, input: &mut Input<'_>, stream: &Stream) -> Result<Gro
     for _ in 0..input.count()? {
         load_consumer(version, input, &mut group, &mut pending)?;
     }
-    if version == kind::STREAM_OF_8_8 {
+    if version == kind::STREAM_8_8 {
         for _ in 0..input.count()? {
             let id = StreamId::from_bytes(input.array()?);
             let (_, deliveries) = pending.remove(&id).ok_or(BAD_GROUP)?;
@@ -238,7 +238,7 @@ fn load_consumer(
     let seen_at_ms = i64::from_le_bytes(input.array()?);
     // Older formats have no active time, so use the seen time.
     let active_at_ms = match version {
-        kind::STREAM_OF_5 | kind::STREAM_OF_7_0 => seen_at_ms,
+        kind::STREAM_5_0 | kind::STREAM_7_0 => seen_at_ms,
         _ => i64::from_le_bytes(input.array()?),
     };
     if !group.add_consumer(&name, seen_at_ms) {

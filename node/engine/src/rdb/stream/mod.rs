@@ -37,15 +37,15 @@
 //! Source: <https://github.com/redis/redis/blob/7.2/src/rdb.c>.
 
 mod load;
-mod parts;
+mod chunks;
 mod save;
 
 #[cfg(test)]
 mod tests;
 
 pub(super) use load::load;
-pub(super) use parts::{PartPlace, load_part, save_part};
-pub(super) use save::{has_active_times, save, save_node, save_rest, type_of};
+pub(super) use chunks::{StreamChunkCursor, load_chunk, save_chunk};
+pub(super) use save::{has_active_times, save, save_node, save_metadata, type_of};
 
 /// Name of the auxiliary field that holds consumers' active times.
 const ACTIVE_TIMES: &[u8] = b"quoris-active-times";

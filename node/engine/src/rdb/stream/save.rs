@@ -16,11 +16,11 @@ use crate::types::stream::{
 /// auxiliary field.
 pub(in crate::rdb) fn type_of(stream: &Stream) -> u8 {
     if stream.groups().any(|(_, group)| group.released().len() > 0) {
-        kind::STREAM_OF_8_8
+        kind::STREAM_8_8
     } else if stream.producers().is_some() {
-        kind::STREAM_OF_8_6
+        kind::STREAM_8_6
     } else {
-        kind::STREAM_OF_7_0
+        kind::STREAM_7_0
     }
 }
 
@@ -34,13 +34,13 @@ pub(in crate::rdb) fn has_active_times(stream: &Stream) -> bool {
 pub(in crate::rdb) fn save(stream: &Stream, version: u8, out: &mut Output<'_>) {
     out.length(stream.node_count() as u64);
     stream.nodes().for_each(|(master, node)| save_node(master, node, out));
-    save_rest(stream, version, out);
+    save_metadata(stream, version, out);
 }
 
 /// Appends one node.
 pub(in crate::rdb) fn save_node(master: StreamId, node: &Node, out: &mut Output<'_>) {
     out.plain(&master.to_bytes());
-    out.written(|bytes| {
+    out.string_with(|bytes| {
         let start = bytes.len();
         pack(master, node, bytes);
         let len = (bytes.len() - start) as u64;
@@ -49,15 +49,15 @@ pub(in crate::rdb) fn save_node(master: StreamId, node: &Node, out: &mut Output<
 }
 
 /// Appends everything after the nodes: IDs, counters, groups and producers.
-pub(in crate::rdb) fn save_rest(stream: &Stream, version: u8, out: &mut Output<'_>) {
+pub(in crate::rdb) fn save_metadata(stream: &Stream, version: u8, out: &mut Output<'_>) {
     out.length(stream.len());
     for id in [stream.last_id(), stream.first_id(), stream.max_deleted_id()] {
         save_id(id, out);
     }
     out.length(stream.entries_added());
     let is_newest = out.dialect == Dialect::Newest;
-    let times_behind = is_newest && version == kind::STREAM_OF_7_0 && has_active_times(stream);
-    if times_behind {
+    let appends_times = is_newest && version == kind::STREAM_7_0 && has_active_times(stream);
+    if appends_times {
         save_length_widest(stream.group_count() as u64, out.bytes);
     } else {
         out.length(stream.group_count() as u64);
@@ -66,13 +66,13 @@ pub(in crate::rdb) fn save_rest(stream: &Stream, version: u8, out: &mut Output<'
         out.plain(name);
         save_group(group, version, out);
     }
-    if version >= kind::STREAM_OF_8_6 {
+    if version >= kind::STREAM_8_6 {
         match stream.producers() {
             Some(producers) => save_producers(producers, out),
             None => save_producers(&Producers::default(), out),
         }
     }
-    if times_behind {
+    if appends_times {
         let consumers = stream.groups().flat_map(|(_, group)| group.consumers());
         let times: Vec<u8> = consumers.flat_map(|one| one.active_at_ms.to_le_bytes()).collect();
         out.bytes.push(AUXILIARY);
@@ -135,17 +135,17 @@ fn save_group(group: &Group, version: u8, out: &mut Output<'_>) {
     save_id(group.last_id, out);
     out.length(group.entries_read.unwrap_or(-1) as u64);
     // Only the newest format can hold pending entries without an owner.
-    let tells_all = version == kind::STREAM_OF_8_8 || group.released().len() == 0;
-    let is_told = |pending: &Pending| tells_all || group.owner(pending).is_some();
-    out.length(group.pending().values().filter(|pending| is_told(pending)).count() as u64);
-    for (id, pending) in group.pending().iter().filter(|(_, pending)| is_told(pending)) {
+    let writes_all = version == kind::STREAM_8_8 || group.released().len() == 0;
+    let is_written = |pending: &Pending| writes_all || group.owner(pending).is_some();
+    out.length(group.pending().values().filter(|pending| is_written(pending)).count() as u64);
+    for (id, pending) in group.pending().iter().filter(|(_, pending)| is_written(pending)) {
         out.bytes.extend_from_slice(&id.to_bytes());
         out.bytes.extend_from_slice(&pending.delivered_at_ms.to_le_bytes());
         out.length(pending.deliveries);
     }
     out.length(group.consumer_count() as u64);
     group.consumers().for_each(|consumer| save_consumer(consumer, version, out));
-    if version == kind::STREAM_OF_8_8 {
+    if version == kind::STREAM_8_8 {
         out.length(group.released().len() as u64);
         group.released().for_each(|id| out.bytes.extend_from_slice(&id.to_bytes()));
     }

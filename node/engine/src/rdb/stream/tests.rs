@@ -8,7 +8,7 @@ use alloc::vec::Vec;
 use proptest::prelude::*;
 
 use super::{has_active_times, load, save, type_of};
-use crate::keyspace::{KeyHasher, Rebuild, Value};
+use crate::keyspace::{KeyHasher, ValueBuilder, Value};
 use crate::rdb::input::Input;
 use crate::rdb::output::Output;
 use crate::rdb::{RdbError, kind, restore};
@@ -64,8 +64,8 @@ fn bytes_as(version: u8, stream: &Stream) -> Vec<u8> {
 }
 
 #[test]
-fn a_stream_of_a_real_server_is_read() {
-    let rebuild = Rebuild::new(&KeyHasher::new([3; 16]));
+fn loads_stream_from_redis() {
+    let rebuild = ValueBuilder::new(&KeyHasher::new([3; 16]));
     let Ok(Value::Stream(stream)) =
         restore(REAL, &rebuild, usize::MAX).map(|(loaded, _)| loaded.value)
     else {
@@ -91,7 +91,7 @@ fn a_stream_of_a_real_server_is_read() {
 
 /// Type 27 as Redis 8.8 writes it, with one released entry and one producer.
 #[test]
-fn a_stream_of_a_later_version_is_read() {
+fn loads_redis_8_8_format() {
     let mut stream = Stream::default();
     push(&mut stream, StreamId::new(7, 0), 1);
     push(&mut stream, StreamId::new(8, 0), 1);
@@ -109,20 +109,20 @@ fn a_stream_of_a_later_version_is_read() {
         bytes.ends_with(b"\x40\x64\x40\x64\x01\x01p\x02\x03iid\x07\x00\x03iie\x08\x00\x02\x00")
     );
     let mut input = Input::new(&bytes);
-    let loaded = load(kind::STREAM_OF_8_8, &mut input).expect("a stream of Redis 8.8");
+    let loaded = load(kind::STREAM_8_8, &mut input).expect("a stream of Redis 8.8");
     assert!(input.is_empty());
     let group = loaded.group(b"g").expect("its group");
     assert!(group.released().eq([StreamId::new(8, 0)]));
     assert_eq!(loaded.producers(), stream.producers());
     for len in 0..bytes.len() {
-        let cut = load(kind::STREAM_OF_8_8, &mut Input::new(&bytes[..len]));
+        let cut = load(kind::STREAM_8_8, &mut Input::new(&bytes[..len]));
         assert_eq!(cut.err(), Some(RdbError::Truncated), "cut off at {len}");
     }
 }
 
 /// Version 15 as Redis 5 and 6 wrote it.
 #[test]
-fn a_stream_of_an_early_version_is_read() {
+fn loads_redis_5_format() {
     let mut stream = Stream::default();
     push(&mut stream, StreamId::new(7, 0), 1);
     let mut old = bytes_of(&stream);
@@ -136,7 +136,7 @@ fn a_stream_of_an_early_version_is_read() {
     old.push(1);
     old.extend_from_slice(&StreamId::new(7, 0).to_bytes());
     let mut input = Input::new(&old);
-    let loaded = load(kind::STREAM_OF_5, &mut input).expect("an old stream");
+    let loaded = load(kind::STREAM_5_0, &mut input).expect("an old stream");
     assert!(input.is_empty());
     assert_eq!(loaded.entries_added(), 1);
     let group = loaded.group(b"g").expect("its group");
@@ -200,7 +200,7 @@ fn streams() -> impl Strategy<Value = Stream> {
 }
 
 /// Exercises a loaded stream to check that it is internally consistent.
-fn use_it(mut stream: Stream) {
+fn exercise(mut stream: Stream) {
     let _ = (entries(&stream), stream.last_entry_id());
     assert_eq!(stream.range(StreamId::MIN, StreamId::MAX).count() as u64, stream.len());
     let ids: Vec<_> = stream.range_backwards(StreamId::MIN, StreamId::MAX).map(|e| e.id).collect();
@@ -218,7 +218,7 @@ fn use_it(mut stream: Stream) {
 
 proptest! {
     #[test]
-    fn streams_come_back_as_they_were(stream in streams()) {
+    fn streams_round_trip(stream in streams()) {
         let bytes = bytes_of(&stream);
         let mut input = Input::new(&bytes);
         let back = load(version_of(&stream), &mut input).expect("our own bytes");
@@ -236,14 +236,14 @@ proptest! {
         for (node, other) in back.nodes().zip(stream.nodes()) {
             prop_assert_eq!(node.1.listpack_bytes(), other.1.listpack_bytes());
         }
-        use_it(back);
+        exercise(back);
     }
 
     #[test]
-    fn a_damaged_stream_is_refused_or_sound(
+    fn corrupt_stream_is_rejected_or_consistent(
         stream in streams(),
         damage in proptest::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 1..4),
-        other in prop::option::of(prop_oneof![Just(kind::STREAM_OF_7_0), Just(kind::STREAM_OF_5)]),
+        other in prop::option::of(prop_oneof![Just(kind::STREAM_7_0), Just(kind::STREAM_5_0)]),
     ) {
         let mut bytes = bytes_of(&stream);
         for (at, byte) in damage {
@@ -254,13 +254,13 @@ proptest! {
             let again = bytes_of(&loaded);
             let back = load(version_of(&loaded), &mut Input::new(&again)).expect("our own bytes");
             prop_assert_eq!(bytes_of(&back), again);
-            use_it(loaded);
+            exercise(loaded);
         }
     }
 }
 
 #[test]
-fn contradictions_are_refused() {
+fn inconsistent_streams_are_rejected() {
     let mut stream = Stream::default();
     for ms in 1..=3 {
         push(&mut stream, StreamId::new(ms, 0), 1);

@@ -11,7 +11,7 @@ use super::distance::{EARTH_RADIUS_M, degrees, distance_m, north_south_m, radian
 use super::{Area, Cell, LATITUDE_MAX, Point, STEPS};
 
 /// Half the circumference of the map, in meters.
-const HALF_AROUND_M: f64 = 20_037_726.37;
+const HALF_CIRCUMFERENCE_M: f64 = 20_037_726.37;
 
 /// The search area around a center.
 #[derive(Clone, Copy, Debug)]
@@ -32,16 +32,16 @@ pub enum Shape {
 
 impl Shape {
     /// Returns a point's distance from the center in meters, if it is inside the shape.
-    pub fn distance_within_m(&self, centre: Point, place: Point) -> Option<f64> {
+    pub fn distance_within_m(&self, center: Point, point: Point) -> Option<f64> {
         match *self {
             Shape::Circle { radius_m } => {
-                Some(distance_m(centre, place)).filter(|distance| *distance <= radius_m)
+                Some(distance_m(center, point)).filter(|distance| *distance <= radius_m)
             }
             Shape::Rectangle { width_m, height_m } => {
-                let beside = Point { longitude: centre.longitude, ..place };
-                let outside = north_south_m(place, centre) > height_m / 2.0
-                    || distance_m(place, beside) > width_m / 2.0;
-                (!outside).then(|| distance_m(centre, place))
+                let beside = Point { longitude: center.longitude, ..point };
+                let outside = north_south_m(point, center) > height_m / 2.0
+                    || distance_m(point, beside) > width_m / 2.0;
+                (!outside).then(|| distance_m(center, point))
             }
         }
     }
@@ -58,28 +58,28 @@ impl Shape {
     }
 
     /// Returns the bounding box.
-    fn bounds(&self, centre: Point) -> Area {
+    fn bounds(&self, center: Point) -> Area {
         let (width_m, height_m) = match *self {
             Shape::Circle { radius_m } => (radius_m, radius_m),
             Shape::Rectangle { width_m, height_m } => (width_m / 2.0, height_m / 2.0),
         };
         let north = degrees(height_m / EARTH_RADIUS_M);
         // Degrees of longitude are shortest at the edge that is nearer to a pole.
-        let edge = if centre.latitude < 0.0 { -north } else { north };
-        let parallel = libm::cos(radians(centre.latitude + edge));
+        let edge = if center.latitude < 0.0 { -north } else { north };
+        let parallel = libm::cos(radians(center.latitude + edge));
         let east = degrees(width_m / EARTH_RADIUS_M / parallel);
         Area {
-            west: centre.longitude - east,
-            east: centre.longitude + east,
-            south: centre.latitude - north,
-            north: centre.latitude + north,
+            west: center.longitude - east,
+            east: center.longitude + east,
+            south: center.latitude - north,
+            north: center.latitude + north,
         }
     }
 }
 
 /// The half-open score range of one cell.
 #[derive(Clone, Copy, Debug)]
-pub struct Span {
+pub struct ScoreSpan {
     /// Inclusive.
     pub from: f64,
     /// Exclusive.
@@ -88,29 +88,29 @@ pub struct Span {
 }
 
 /// Returns disjoint score ranges that contain all points of a shape around `center`.
-pub fn cover(shape: &Shape, centre: Point) -> Vec<Span> {
-    let bounds = shape.bounds(centre);
-    let mut steps = steps_for(shape.reach_m(), centre.latitude);
-    if steps > 1 && falls_short(Cell::around(centre, steps, LATITUDE_MAX), &bounds) {
+pub fn cover(shape: &Shape, center: Point) -> Vec<ScoreSpan> {
+    let bounds = shape.bounds(center);
+    let mut steps = steps_for(shape.reach_m(), center.latitude);
+    if steps > 1 && falls_short(Cell::containing(center, steps, LATITUDE_MAX), &bounds) {
         steps -= 1;
     }
-    let cell = Cell::around(centre, steps, LATITUDE_MAX);
+    let cell = Cell::containing(center, steps, LATITUDE_MAX);
     let area = cell.area();
     // Skip neighbors beyond an edge that the shape does not reach. With one step, a cell is a
     // quarter of the map and has the same neighbor on both sides, so nothing is skipped.
-    let needless = |east: i8, north: i8| {
+    let is_unneeded = |east: i8, north: i8| {
         steps >= 2
             && (north < 0 && area.south < bounds.south
                 || north > 0 && area.north > bounds.north
                 || east < 0 && area.west < bounds.west
                 || east > 0 && area.east > bounds.east)
     };
-    let mut spans: Vec<Span> = Vec::with_capacity(ORDER.len());
+    let mut spans: Vec<ScoreSpan> = Vec::with_capacity(ORDER.len());
     for (east, north) in ORDER {
-        let beside = cell.beside(east, north);
+        let beside = cell.neighbor(east, north);
         let (from, to) = beside.scores();
-        if !needless(east, north) && spans.last().is_none_or(|last| last.from != from) {
-            spans.push(Span { from, to, area: beside.area() });
+        if !is_unneeded(east, north) && spans.last().is_none_or(|last| last.from != from) {
+            spans.push(ScoreSpan { from, to, area: beside.area() });
         }
     }
     spans
@@ -127,7 +127,7 @@ fn steps_for(reach_m: f64, latitude: f64) -> u32 {
     }
     let mut halvings = 1_i32;
     let mut width_m = reach_m;
-    while width_m < HALF_AROUND_M {
+    while width_m < HALF_CIRCUMFERENCE_M {
         width_m *= 2.0;
         halvings += 1;
     }
@@ -142,8 +142,8 @@ fn steps_for(reach_m: f64, latitude: f64) -> u32 {
 
 /// Returns whether a cell and its neighbors fail to cover `bounds`.
 fn falls_short(cell: Cell, bounds: &Area) -> bool {
-    cell.beside(0, 1).area().north < bounds.north
-        || cell.beside(0, -1).area().south > bounds.south
-        || cell.beside(1, 0).area().east < bounds.east
-        || cell.beside(-1, 0).area().west > bounds.west
+    cell.neighbor(0, 1).area().north < bounds.north
+        || cell.neighbor(0, -1).area().south > bounds.south
+        || cell.neighbor(1, 0).area().east < bounds.east
+        || cell.neighbor(-1, 0).area().west > bounds.west
 }

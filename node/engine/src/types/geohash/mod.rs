@@ -10,11 +10,11 @@
 
 mod cover;
 mod distance;
-mod reach;
+mod bounding_box;
 
-pub use cover::{Shape, Span, cover};
+pub use cover::{Shape, ScoreSpan, cover};
 pub use distance::distance_m;
-pub use reach::Reach;
+pub use bounding_box::BoundingBox;
 
 /// The greatest longitude, in degrees.
 pub const LONGITUDE_MAX: f64 = 180.0;
@@ -43,7 +43,7 @@ impl Point {
 
     /// Returns the geohash score of a valid point.
     pub fn score(self) -> f64 {
-        Cell::around(self, STEPS, LATITUDE_MAX).bits as f64
+        Cell::containing(self, STEPS, LATITUDE_MAX).bits as f64
     }
 
     /// Returns the center of the cell that a score encodes. Every score decodes to a valid point.
@@ -60,7 +60,7 @@ impl Point {
     /// The standard geohash, eleven characters. There are bits for ten; the last one is always 0.
     pub fn standard_geohash(self) -> [u8; 11] {
         const ALPHABET: &[u8; 32] = b"0123456789bcdefghjkmnpqrstuvwxyz";
-        let bits = Cell::around(self, STEPS, LATITUDE_MAX_STANDARD).bits;
+        let bits = Cell::containing(self, STEPS, LATITUDE_MAX_STANDARD).bits;
         let mut text = [b'0'; 11];
         for (place, letter) in text.iter_mut().take(10).enumerate() {
             *letter = ALPHABET[(bits >> (47 - place * 5) & 31) as usize];
@@ -92,7 +92,7 @@ const LATITUDE_BITS: u64 = 0x5555_5555_5555_5555;
 impl Cell {
     /// Returns the cell that contains a point. A point on the eastern or northern edge of the map
     /// falls in a cell beyond it.
-    fn around(point: Point, steps: u32, latitude_max: f64) -> Cell {
+    fn containing(point: Point, steps: u32, latitude_max: f64) -> Cell {
         let cells = (1_u64 << steps) as f64;
         let share = |degrees: f64, max: f64| (degrees - -max) / (max - -max) * cells;
         let longitude = share(point.longitude, LONGITUDE_MAX) as u32;
@@ -120,7 +120,7 @@ impl Cell {
 
     /// Returns the neighboring cell at the given offsets (-1, 0 or 1). Wraps around at the edges of
     /// the map.
-    fn beside(self, east: i8, north: i8) -> Cell {
+    fn neighbor(self, east: i8, north: i8) -> Cell {
         let moved = step(self.bits, LONGITUDE_BITS, self.steps, east);
         Cell { bits: step(moved, LATITUDE_BITS, self.steps, north), ..self }
     }

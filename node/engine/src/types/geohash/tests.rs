@@ -40,9 +40,9 @@ fn inside(point: Point) -> bool {
 
 proptest! {
     #[test]
-    fn a_cell_is_found_by_halving(point in points().prop_filter("on an edge", |p| inside(*p))) {
+    fn cell_matches_repeated_halving(point in points().prop_filter("on an edge", |p| inside(*p))) {
         // A point on the border of two cells may round to either side.
-        let bits = Cell::around(point, STEPS, LATITUDE_MAX).bits;
+        let bits = Cell::containing(point, STEPS, LATITUDE_MAX).bits;
         let expected = bits_by_halving(point, STEPS);
         let apart = |bits: u64| (gather(bits), gather(bits >> 1));
         let (found, wanted) = (apart(bits), apart(expected));
@@ -51,7 +51,7 @@ proptest! {
 
     /// On the eastern and northern edges a score has more bits than a double.
     #[test]
-    fn a_score_is_decoded_to_a_place_nearby(point in points().prop_filter("an edge", |p| inside(*p))) {
+    fn score_decodes_to_nearby_point(point in points().prop_filter("an edge", |p| inside(*p))) {
         let found = Point::of_score(point.score());
         // A cell is 360 / 2^26 degrees wide, and less than half of that high.
         prop_assert!((found.longitude - point.longitude).abs() <= 2.7e-6);
@@ -60,7 +60,7 @@ proptest! {
     }
 
     #[test]
-    fn any_score_is_a_place(score: f64) {
+    fn every_score_decodes_to_valid_point(score: f64) {
         prop_assert!(score.is_nan() || Point::of_score(score).is_valid());
     }
 
@@ -70,14 +70,14 @@ proptest! {
     }
 
     #[test]
-    fn going_there_and_back_is_staying(point in points(), steps in 1_u32..=26, x in -1_i8..=1, y in -1_i8..=1) {
-        let cell = Cell { steps, bits: Cell::around(point, STEPS, LATITUDE_MAX).bits & (u64::MAX >> (64 - 2 * steps)) };
-        prop_assert_eq!(cell.beside(x, y).beside(-x, -y), cell);
+    fn opposite_neighbor_steps_cancel_out(point in points(), steps in 1_u32..=26, x in -1_i8..=1, y in -1_i8..=1) {
+        let cell = Cell { steps, bits: Cell::containing(point, STEPS, LATITUDE_MAX).bits & (u64::MAX >> (64 - 2 * steps)) };
+        prop_assert_eq!(cell.neighbor(x, y).neighbor(-x, -y), cell);
     }
 
     /// Avoids the poles and the date line, where the formulas' assumptions about cells do not hold.
     #[test]
-    fn a_covering_holds_what_is_within_reach(
+    fn covering_contains_all_points_in_shape(
         longitude in -100.0_f64..100.0, latitude in -60.0_f64..60.0,
         angle in 0.0..core::f64::consts::TAU, share in 0.0_f64..1.0, exponent in 0.0_f64..6.0, square: bool,
     ) {
@@ -103,7 +103,7 @@ proptest! {
 
     /// Everywhere, and for any radius.
     #[test]
-    fn what_reach_excludes_is_too_far_away(
+    fn bounding_box_excludes_only_distant_points(
         centre in points(), place in points(), near in 0.0_f64..1.0, exponent in -1.0_f64..7.5,
     ) {
         let radius_m = libm::pow(10.0, exponent);
@@ -114,11 +114,11 @@ proptest! {
             latitude: (centre.latitude + (place.latitude / 60.0) * degrees(radius_m)).clamp(-85.0, 85.0),
         };
         let place = Point::of_score(if near < 0.5 { beside } else { place }.score());
-        let reach = Reach::of(centre, radius_m);
+        let reach = BoundingBox::of(centre, radius_m);
         let distance_m = distance_m(centre, place);
         prop_assert!(!reach.excludes(place) || distance_m > radius_m, "{} m", distance_m);
         // A radius that is exactly the point's distance.
-        prop_assert!(!Reach::of(centre, distance_m).excludes(place), "{} m", distance_m);
+        prop_assert!(!BoundingBox::of(centre, distance_m).excludes(place), "{} m", distance_m);
         let spans = cover(&Shape::Circle { radius_m }, centre);
         let score = place.score();
         for span in spans.iter().filter(|span| (span.from..span.to).contains(&score)) {
@@ -128,7 +128,7 @@ proptest! {
 }
 
 #[test]
-fn known_places_have_known_hashes() {
+fn known_points_have_known_hashes() {
     let palermo = Point { longitude: 13.361_389, latitude: 38.115_556 };
     let catania = Point { longitude: 15.087_269, latitude: 37.502_669 };
     assert_eq!(palermo.score(), 3_479_099_956_230_698.0);
@@ -139,7 +139,7 @@ fn known_places_have_known_hashes() {
 }
 
 #[test]
-fn opposite_places_are_half_the_circumference_apart() {
+fn antipodes_are_half_the_circumference_apart() {
     for latitude in [0.0, 10.0, 37.5, 85.0] {
         let one = Point { longitude: -90.0, latitude };
         let other = Point { longitude: 90.0, latitude: -latitude };

@@ -3,8 +3,8 @@
 use alloc::vec::Vec;
 use core::ops::Range;
 
-use super::timed::{Timed, TimedTable, deadline_of};
-use super::{Form, Hash};
+use super::timed::{TimedHash, TimedTable, deadline_of};
+use super::{Repr, Hash};
 use crate::types::packed::{Element, Encoded, PackedIter};
 use crate::types::table::Table;
 
@@ -51,19 +51,19 @@ impl<'a> Fields<'a> {
 
     #[inline]
     fn expired(self) -> usize {
-        match &self.hash.form {
-            Form::Compact(_) | Form::Table(_) => 0,
-            Form::Timed(timed) => timed.expired(self.now_ms, usize::MAX),
+        match &self.hash.repr {
+            Repr::Compact(_) | Repr::Table(_) => 0,
+            Repr::Timed(timed) => timed.expired(self.now_ms, usize::MAX),
         }
     }
 
     #[inline]
     pub fn get(self, field: &[u8]) -> Option<Element<'a>> {
         let field = Encoded::of(field);
-        let [_, value] = match &self.hash.form {
-            Form::Compact(entries) => entries.at(entries.find(&field)?),
-            Form::Table(table) => table.get(table.find(&field)?),
-            Form::Timed(_) => return self.live(&field).map(|(value, _)| value),
+        let [_, value] = match &self.hash.repr {
+            Repr::Compact(entries) => entries.at(entries.find(&field)?),
+            Repr::Table(table) => table.get(table.find(&field)?),
+            Repr::Timed(_) => return self.live(&field).map(|(value, _)| value),
         };
         Some(value)
     }
@@ -71,23 +71,23 @@ impl<'a> Fields<'a> {
     #[inline]
     pub fn contains(self, field: &[u8]) -> bool {
         let field = Encoded::of(field);
-        match &self.hash.form {
-            Form::Compact(entries) => entries.find(&field).is_some(),
-            Form::Table(table) => table.find(&field).is_some(),
-            Form::Timed(_) => self.live(&field).is_some(),
+        match &self.hash.repr {
+            Repr::Compact(entries) => entries.find(&field).is_some(),
+            Repr::Table(table) => table.find(&field).is_some(),
+            Repr::Timed(_) => self.live(&field).is_some(),
         }
     }
 
     /// Returns a field's expiration time. The outer `None` means it is missing or expired.
     pub fn deadline_ms(self, field: &[u8]) -> Option<Option<u64>> {
-        match &self.hash.form {
-            Form::Timed(_) => self.live(&Encoded::of(field)).map(|(_, deadline)| deadline),
+        match &self.hash.repr {
+            Repr::Timed(_) => self.live(&Encoded::of(field)).map(|(_, deadline)| deadline),
             _ => self.contains(field).then_some(None),
         }
     }
 
     fn live(self, field: &Encoded<'_>) -> Option<(Element<'a>, Option<u64>)> {
-        let Form::Timed(timed) = &self.hash.form else { return None };
+        let Repr::Timed(timed) = &self.hash.repr else { return None };
         timed.get(field).filter(|(_, deadline)| deadline.is_none_or(|at_ms| at_ms > self.now_ms))
     }
 
@@ -102,8 +102,8 @@ impl<'a> Fields<'a> {
     }
 
     /// Iterates over a range of storage positions, skipping expired fields.
-    pub fn between(self, places: Range<usize>) -> impl Iterator<Item = (Element<'a>, Element<'a>)> {
-        let records = self.hash.records().between(places);
+    pub fn between(self, range: Range<usize>) -> impl Iterator<Item = (Element<'a>, Element<'a>)> {
+        let records = self.hash.records().between(range);
         let live = records.filter(move |record| record.is_live(self.now_ms));
         live.map(|record| (record.field, record.value))
     }
@@ -111,18 +111,18 @@ impl<'a> Fields<'a> {
     /// Returns the fields at the given indexes, each of which must be below [`Fields::len`].
     pub fn at(
         self,
-        numbers: impl Iterator<Item = usize>,
+        indexes: impl Iterator<Item = usize>,
     ) -> impl Iterator<Item = (Element<'a>, Element<'a>)> {
-        let table = match &self.hash.form {
-            Form::Table(table) => Some(&**table),
-            Form::Timed(timed) => match &**timed {
-                Timed::Table(timed) if self.expired() == 0 => Some(&timed.table),
+        let table = match &self.hash.repr {
+            Repr::Table(table) => Some(&**table),
+            Repr::Timed(timed) => match &**timed {
+                TimedHash::Table(timed) if self.expired() == 0 => Some(&timed.table),
                 _ => None,
             },
-            Form::Compact(_) => None,
+            Repr::Compact(_) => None,
         };
         let walked: Vec<_> = if table.is_some() { Vec::new() } else { self.iter().collect() };
-        numbers.map(move |at| match table {
+        indexes.map(move |at| match table {
             Some(table) => {
                 let [field, value] = table.get(at);
                 (field, value)
@@ -135,12 +135,12 @@ impl<'a> Fields<'a> {
 /// Iterates over all fields of a hash, including expired ones.
 #[derive(Clone, Debug)]
 pub struct Records<'a> {
-    walk: Walk<'a>,
+    walk: RecordsIter<'a>,
     left: usize,
 }
 
 #[derive(Clone, Debug)]
-enum Walk<'a> {
+enum RecordsIter<'a> {
     Compact(PackedIter<'a, 2>),
     Table(&'a Table<2>, usize),
     TimedCompact(PackedIter<'a, 3>),
@@ -149,12 +149,12 @@ enum Walk<'a> {
 
 impl<'a> Records<'a> {
     pub(super) fn of(hash: &'a Hash) -> Self {
-        let walk = match &hash.form {
-            Form::Compact(entries) => Walk::Compact(entries.iter()),
-            Form::Table(table) => Walk::Table(table, 0),
-            Form::Timed(timed) => match &**timed {
-                Timed::Compact(entries) => Walk::TimedCompact(entries.iter()),
-                Timed::Table(timed) => Walk::TimedTable(timed, 0),
+        let walk = match &hash.repr {
+            Repr::Compact(entries) => RecordsIter::Compact(entries.iter()),
+            Repr::Table(table) => RecordsIter::Table(table, 0),
+            Repr::Timed(timed) => match &**timed {
+                TimedHash::Compact(entries) => RecordsIter::TimedCompact(entries.iter()),
+                TimedHash::Table(timed) => RecordsIter::TimedTable(timed, 0),
             },
         };
         Records { walk, left: hash.len() }
@@ -162,23 +162,23 @@ impl<'a> Records<'a> {
 
     /// Skips the per-field lookup of expiration times in a table.
     fn without_deadlines(mut self) -> Self {
-        if let Walk::TimedTable(timed, at) = self.walk {
-            self.walk = Walk::Table(&timed.table, at);
+        if let RecordsIter::TimedTable(timed, at) = self.walk {
+            self.walk = RecordsIter::Table(&timed.table, at);
         }
         self
     }
 
     /// Restricts the iterator to a range of positions.
-    pub(crate) fn between(mut self, places: Range<usize>) -> Self {
+    pub(crate) fn between(mut self, range: Range<usize>) -> Self {
         match &mut self.walk {
-            Walk::Table(_, at) | Walk::TimedTable(_, at) => *at = places.start,
-            Walk::Compact(_) | Walk::TimedCompact(_) => {
-                for _ in 0..places.start {
+            RecordsIter::Table(_, at) | RecordsIter::TimedTable(_, at) => *at = range.start,
+            RecordsIter::Compact(_) | RecordsIter::TimedCompact(_) => {
+                for _ in 0..range.start {
                     self.next();
                 }
             }
         }
-        self.left = places.len();
+        self.left = range.len();
         self
     }
 }
@@ -190,18 +190,18 @@ impl<'a> Iterator for Records<'a> {
     fn next(&mut self) -> Option<Record<'a>> {
         self.left = self.left.checked_sub(1)?;
         let ([field, value], deadline_ms) = match &mut self.walk {
-            Walk::Compact(entries) => (entries.next()?, None),
-            Walk::Table(table, at) => {
+            RecordsIter::Compact(entries) => (entries.next()?, None),
+            RecordsIter::Table(table, at) => {
                 *at += 1;
                 (table.get(*at - 1), None)
             }
-            Walk::TimedCompact(entries) => {
+            RecordsIter::TimedCompact(entries) => {
                 let [field, value, deadline] = entries.next()?;
                 ([field, value], deadline_of(deadline))
             }
-            Walk::TimedTable(timed, at) => {
+            RecordsIter::TimedTable(timed, at) => {
                 *at += 1;
-                (timed.table.get(*at - 1), timed.deadlines.of(*at - 1))
+                (timed.table.get(*at - 1), timed.expiry_index.of(*at - 1))
             }
         };
         Some(Record { field, value, deadline_ms })

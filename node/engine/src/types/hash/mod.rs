@@ -10,7 +10,7 @@
 //! for the feature. A field's *deadline* is its expiration time in milliseconds since the Unix
 //! epoch. The hash has no clock; callers pass the time to [`Hash::at`].
 
-mod deadlines;
+mod expiry_index;
 mod fields;
 #[cfg(test)]
 mod tests;
@@ -19,14 +19,14 @@ mod timed;
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 
-use self::timed::Timed;
+use self::timed::TimedHash;
 use super::encoding::Encoding;
 use super::packed::{Element, Encoded, Entries};
-use super::table::{Search, Table};
+use super::table::{LookupPrefetch, Table};
 use crate::keyspace::{Expiry, KeyHasher, prefetch_whole};
 use crate::settings::Settings;
 
-pub(super) use deadlines::Deadlines;
+pub(super) use expiry_index::ExpiryIndex;
 pub use fields::{Fields, Record, Records};
 
 /// The thresholds of the compact encoding, and the hash seed for the table encoding.
@@ -50,19 +50,19 @@ impl HashLimits {
 /// A hash value.
 #[derive(Clone, Debug, Default)]
 pub struct Hash {
-    form: Form,
+    repr: Repr,
 }
 
 #[derive(Clone, Debug)]
-enum Form {
+enum Repr {
     Compact(Entries<2>),
     Table(Box<Table<2>>),
-    Timed(Box<Timed>),
+    Timed(Box<TimedHash>),
 }
 
-impl Default for Form {
+impl Default for Repr {
     fn default() -> Self {
-        Form::Compact(Entries::default())
+        Repr::Compact(Entries::default())
     }
 }
 
@@ -70,22 +70,22 @@ impl Hash {
     /// Returns a copy for a snapshot. It shares storage with the original, so it is fast at any
     /// size, but it supports only iteration, not lookup or modification.
     #[must_use]
-    pub fn image(&self) -> Hash {
-        let form = match &self.form {
-            Form::Compact(entries) => Form::Compact(entries.clone()),
-            Form::Table(table) => Form::Table(Box::new(table.image())),
-            Form::Timed(timed) => Form::Timed(Box::new(timed.image())),
+    pub fn snapshot_copy(&self) -> Hash {
+        let repr = match &self.repr {
+            Repr::Compact(entries) => Repr::Compact(entries.clone()),
+            Repr::Table(table) => Repr::Table(Box::new(table.snapshot_copy())),
+            Repr::Timed(timed) => Repr::Timed(Box::new(timed.snapshot_copy())),
         };
-        Hash { form }
+        Hash { repr }
     }
 
     /// Returns the number of fields, including expired ones.
     #[inline]
     pub fn len(&self) -> usize {
-        match &self.form {
-            Form::Compact(entries) => entries.len(),
-            Form::Table(table) => table.len(),
-            Form::Timed(timed) => timed.len(),
+        match &self.repr {
+            Repr::Compact(entries) => entries.len(),
+            Repr::Table(table) => table.len(),
+            Repr::Timed(timed) => timed.len(),
         }
     }
 
@@ -108,20 +108,20 @@ impl Hash {
     /// Returns whether the hash uses a representation that supports field TTLs.
     #[inline]
     pub fn is_timed(&self) -> bool {
-        matches!(self.form, Form::Timed(_))
+        matches!(self.repr, Repr::Timed(_))
     }
 
     /// Returns the earliest expiration time of any field.
     #[inline]
     pub fn earliest_ms(&self) -> Option<u64> {
-        match &self.form {
-            Form::Timed(timed) => timed.earliest_ms(),
+        match &self.repr {
+            Repr::Timed(timed) => timed.earliest_ms(),
             _ => None,
         }
     }
 
     /// Converts to a table up front if a request sets more fields than the compact limit.
-    pub fn expect(&mut self, fields: usize, limits: &HashLimits) {
+    pub fn prepare_for(&mut self, fields: usize, limits: &HashLimits) {
         if fields > limits.entries_max {
             self.make_table(limits);
         }
@@ -130,7 +130,7 @@ impl Hash {
     /// Preallocates an empty compact hash for the fields and values of a request, if they all fit
     /// the compact encoding.
     pub fn reserve<'a>(&mut self, mut texts: impl Iterator<Item = &'a [u8]>, limits: &HashLimits) {
-        let Form::Compact(entries) = &mut self.form else { return };
+        let Repr::Compact(entries) = &mut self.repr else { return };
         if entries.len() > 0 {
             return;
         }
@@ -155,15 +155,15 @@ impl Hash {
             self.make_timed();
         }
         let (field, value) = (Encoded::of(field), Encoded::of(value));
-        match &mut self.form {
-            Form::Compact(entries) => {
+        match &mut self.repr {
+            Repr::Compact(entries) => {
                 if let Some(range) = entries.find(&field) {
                     entries.replace(range, &value);
                     return false;
                 }
                 entries.push(&[field, value]);
             }
-            Form::Table(table) => {
+            Repr::Table(table) => {
                 return match table.locate(&field) {
                     Ok(at) => {
                         table.replace(at, &value);
@@ -175,10 +175,10 @@ impl Hash {
                     }
                 };
             }
-            Form::Timed(timed) => {
+            Repr::Timed(timed) => {
                 let is_new = timed.put(&field, &value, expiry);
                 if !is_new {
-                    self.drop_deadlines();
+                    self.drop_unused_expiry_index();
                     return false;
                 }
             }
@@ -201,20 +201,20 @@ impl Hash {
             self.make_timed();
         }
         let entry = [field, value].map(Encoded::new);
-        match &mut self.form {
-            Form::Compact(entries) => entries.push(&entry),
-            Form::Table(table) => return table.append(&entry),
-            Form::Timed(timed) => return timed.append(&entry, deadline_ms),
+        match &mut self.repr {
+            Repr::Compact(entries) => entries.push(&entry),
+            Repr::Table(table) => return table.append(&entry),
+            Repr::Timed(timed) => return timed.append(&entry, deadline_ms),
         }
         true
     }
 
     /// Preallocates an empty hash for `fields` fields (table) or `bytes` bytes (compact).
-    pub fn make_room(&mut self, fields: usize, bytes: usize) {
-        match &mut self.form {
-            Form::Compact(entries) => entries.reserve(bytes),
-            Form::Table(table) => table.reserve(fields),
-            Form::Timed(_) => {}
+    pub fn preallocate(&mut self, fields: usize, bytes: usize) {
+        match &mut self.repr {
+            Repr::Compact(entries) => entries.reserve(bytes),
+            Repr::Table(table) => table.reserve(fields),
+            Repr::Timed(_) => {}
         }
     }
 
@@ -223,9 +223,9 @@ impl Hash {
         if deadline_ms.is_some() {
             self.make_timed();
         }
-        if let Form::Timed(timed) = &mut self.form {
+        if let Repr::Timed(timed) = &mut self.repr {
             timed.set_deadline(&Encoded::of(field), deadline_ms);
-            self.drop_deadlines();
+            self.drop_unused_expiry_index();
         }
     }
 
@@ -233,20 +233,20 @@ impl Hash {
     /// field takes its position.
     pub fn remove(&mut self, field: &[u8]) -> bool {
         let field = Encoded::of(field);
-        match &mut self.form {
-            Form::Compact(entries) => {
+        match &mut self.repr {
+            Repr::Compact(entries) => {
                 let Some(range) = entries.find(&field) else { return false };
                 entries.swap_remove(range);
             }
-            Form::Table(table) => {
+            Repr::Table(table) => {
                 let Some(at) = table.find(&field) else { return false };
                 table.swap_remove(at);
             }
-            Form::Timed(timed) => {
+            Repr::Timed(timed) => {
                 if !timed.remove(&field) {
                     return false;
                 }
-                self.drop_deadlines();
+                self.drop_unused_expiry_index();
             }
         }
         true
@@ -254,40 +254,40 @@ impl Hash {
 
     /// Removes a field if it has expired, and returns whether it did.
     pub fn remove_if_expired(&mut self, field: &[u8], now_ms: u64) -> bool {
-        let Form::Timed(timed) = &self.form else { return false };
+        let Repr::Timed(timed) = &self.repr else { return false };
         let found = timed.get(&Encoded::of(field)).and_then(|(_, deadline)| deadline);
         found.is_some_and(|at_ms| at_ms <= now_ms) && self.remove(field)
     }
 
     /// Counts the expired fields, up to `limit`.
-    pub fn expired_len(&self, now_ms: u64, most: usize) -> usize {
-        match &self.form {
-            Form::Timed(timed) => timed.expired(now_ms, most),
+    pub fn expired_len(&self, now_ms: u64, limit: usize) -> usize {
+        match &self.repr {
+            Repr::Timed(timed) => timed.expired(now_ms, limit),
             _ => 0,
         }
     }
 
     /// Returns the field with the earliest expiration time, if it has expired.
     pub fn first_expired(&self, now_ms: u64) -> Option<Vec<u8>> {
-        let Form::Timed(timed) = &self.form else { return None };
+        let Repr::Timed(timed) = &self.repr else { return None };
         timed.first_expired(now_ms)
     }
 
     /// Removes up to `limit` expired fields, earliest first, and returns their number.
-    pub fn remove_expired(&mut self, now_ms: u64, most: usize) -> usize {
-        let Form::Timed(timed) = &mut self.form else { return 0 };
-        let removed = timed.remove_expired(now_ms, most);
-        self.drop_deadlines();
+    pub fn remove_expired(&mut self, now_ms: u64, limit: usize) -> usize {
+        let Repr::Timed(timed) = &mut self.repr else { return 0 };
+        let removed = timed.remove_expired(now_ms, limit);
+        self.drop_unused_expiry_index();
         removed
     }
 
     pub fn encoding(&self) -> Encoding {
-        match &self.form {
-            Form::Compact(_) => Encoding::Listpack,
-            Form::Table(_) => Encoding::Hashtable,
-            Form::Timed(timed) => match &**timed {
-                Timed::Compact(_) => Encoding::TimedListpack,
-                Timed::Table(_) => Encoding::Hashtable,
+        match &self.repr {
+            Repr::Compact(_) => Encoding::Listpack,
+            Repr::Table(_) => Encoding::Hashtable,
+            Repr::Timed(timed) => match &**timed {
+                TimedHash::Compact(_) => Encoding::TimedListpack,
+                TimedHash::Table(_) => Encoding::Hashtable,
             },
         }
     }
@@ -300,49 +300,49 @@ impl Hash {
     /// Converts to the table encoding. Also used to restore a hash that outgrew the limits and
     /// shrank again.
     pub fn make_table(&mut self, limits: &HashLimits) {
-        match &mut self.form {
-            Form::Compact(entries) => {
+        match &mut self.repr {
+            Repr::Compact(entries) => {
                 let mut table = Table::new(limits.seed);
                 for pair in entries.iter() {
                     table.push(&pair.map(Encoded::new));
                 }
-                self.form = Form::Table(Box::new(table));
+                self.repr = Repr::Table(Box::new(table));
             }
-            Form::Table(_) => {}
-            Form::Timed(timed) => {
+            Repr::Table(_) => {}
+            Repr::Timed(timed) => {
                 timed.make_table(limits.seed);
-                self.drop_deadlines();
+                self.drop_unused_expiry_index();
             }
         }
     }
 
     /// Converts to a representation that supports field TTLs.
     pub fn make_timed(&mut self) {
-        self.form = match core::mem::take(&mut self.form) {
-            Form::Compact(entries) => Form::Timed(Box::new(Timed::of_compact(&entries))),
-            Form::Table(table) => Form::Timed(Box::new(Timed::of_table(*table))),
-            timed @ Form::Timed(_) => timed,
+        self.repr = match core::mem::take(&mut self.repr) {
+            Repr::Compact(entries) => Repr::Timed(Box::new(TimedHash::of_compact(&entries))),
+            Repr::Table(table) => Repr::Timed(Box::new(TimedHash::of_table(*table))),
+            timed @ Repr::Timed(_) => timed,
         };
     }
 
     /// Reverts to a plain table once a large hash has no TTLs left. A compact hash keeps its
     /// encoding, as in Redis.
-    fn drop_deadlines(&mut self) {
-        if !matches!(&self.form, Form::Timed(timed) if timed.is_plain_table()) {
+    fn drop_unused_expiry_index(&mut self) {
+        if !matches!(&self.repr, Repr::Timed(timed) if timed.is_plain_table()) {
             return;
         }
-        self.form = match core::mem::take(&mut self.form) {
-            Form::Timed(timed) => Form::Table(Box::new(timed.into_table())),
+        self.repr = match core::mem::take(&mut self.repr) {
+            Repr::Timed(timed) => Repr::Table(Box::new(timed.into_table())),
             other => other,
         };
     }
 
     /// Estimates the memory used, in bytes.
     pub fn memory_bytes(&self) -> usize {
-        let heap = match &self.form {
-            Form::Compact(entries) => entries.heap_bytes(),
-            Form::Table(table) => size_of::<Table<2>>() + table.heap_bytes(),
-            Form::Timed(timed) => timed.heap_bytes(),
+        let heap = match &self.repr {
+            Repr::Compact(entries) => entries.heap_bytes(),
+            Repr::Table(table) => size_of::<Table<2>>() + table.heap_bytes(),
+            Repr::Timed(timed) => timed.heap_bytes(),
         };
         size_of::<Hash>() + heap
     }
@@ -350,28 +350,28 @@ impl Hash {
     /// Prefetches the data that `self` points to. `self` should already be cached.
     #[inline]
     pub fn prefetch(&self) {
-        match &self.form {
-            Form::Compact(entries) => entries.prefetch(),
-            Form::Table(table) => prefetch_whole(table.as_ref()),
-            Form::Timed(timed) => prefetch_whole(timed.as_ref()),
+        match &self.repr {
+            Repr::Compact(entries) => entries.prefetch(),
+            Repr::Table(table) => prefetch_whole(table.as_ref()),
+            Repr::Timed(timed) => prefetch_whole(timed.as_ref()),
         }
     }
 
     /// Starts prefetching a lookup of `field`. Call it after [`Hash::prefetch`] has taken effect.
     #[inline]
-    pub(crate) fn begin_search(&self, field: &[u8]) -> Option<Search<'_>> {
-        match &self.form {
-            Form::Table(table) => Some(table.begin_search(&Encoded::of(field))),
+    pub(crate) fn begin_search(&self, field: &[u8]) -> Option<LookupPrefetch<'_>> {
+        match &self.repr {
+            Repr::Table(table) => Some(table.begin_search(&Encoded::of(field))),
             _ => None,
         }
     }
 
     /// Estimates the number of allocations.
-    pub fn pieces(&self) -> usize {
-        match &self.form {
-            Form::Compact(_) => 1,
-            Form::Table(table) => table.pieces(),
-            Form::Timed(timed) => timed.pieces(),
+    pub fn allocation_count(&self) -> usize {
+        match &self.repr {
+            Repr::Compact(_) => 1,
+            Repr::Table(table) => table.allocation_count(),
+            Repr::Timed(timed) => timed.allocation_count(),
         }
     }
 }

@@ -79,17 +79,17 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
 
     #[test]
-    fn it_is_an_ordered_map(
+    fn matches_ordered_map_model(
         steps in prop::collection::vec(step(), 0..400),
         entries_max in prop_oneof![Just(0usize), Just(8), Just(128)],
     ) {
         let limits = limits(entries_max);
         let (mut hash, mut model) = (Hash::default(), Model::new());
-        let mut image = (hash.image(), model.clone());
+        let mut image = (hash.snapshot_copy(), model.clone());
         for (nth, step) in steps.into_iter().enumerate() {
             if nth % 70 == 69 {
                 prop_assert_eq!(pairs(&image.0), image.1);
-                image = (hash.image(), model.clone());
+                image = (hash.snapshot_copy(), model.clone());
             }
             apply(&mut hash, &mut model, step, &limits);
             prop_assert_eq!(hash.len(), model.len());
@@ -111,14 +111,14 @@ proptest! {
 
 /// Uses enough fields for the table's index to split and merge again.
 #[test]
-fn a_big_hash_keeps_its_order() {
+fn large_hash_keeps_its_order() {
     let limits = limits(16);
     let (mut hash, mut model) = (Hash::default(), Model::new());
     let mut image = None;
     for n in 0..20_000u32 {
         let field = alloc::format!("field {}", n.wrapping_mul(2_654_435_761)).into_bytes();
         if n == 10_000 {
-            image = Some((hash.image(), model.clone()));
+            image = Some((hash.snapshot_copy(), model.clone()));
         }
         apply(&mut hash, &mut model, Step::RemoveAt(n as usize * 7), &limits);
         for extra in [b"a", b"b", b"c"] {
@@ -141,7 +141,7 @@ fn a_big_hash_keeps_its_order() {
 }
 
 #[test]
-fn limits_decide_the_form() {
+fn limits_determine_encoding() {
     let limits = limits(2);
     for (pairs, expected) in [
         (&[("a", 1), ("b", 64)][..], Encoding::Listpack),
@@ -156,7 +156,7 @@ fn limits_decide_the_form() {
         assert_eq!(hash.encoding(), expected, "{pairs:?}");
     }
     let mut hash = Hash::default();
-    hash.expect(3, &limits);
+    hash.prepare_for(3, &limits);
     assert_eq!(hash.encoding(), Encoding::Hashtable);
 }
 
@@ -230,7 +230,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
 
     #[test]
-    fn deadlines_follow_their_fields(
+    fn field_ttls_match_model(
         steps in prop::collection::vec(timed_step(), 0..300),
         entries_max in prop_oneof![Just(0usize), Just(8), Just(128)],
     ) {
@@ -266,7 +266,7 @@ proptest! {
 
 /// A hash without TTLs pays nothing for the feature.
 #[test]
-fn a_hash_has_the_size_of_its_plain_forms() {
+fn ttl_support_adds_no_overhead_to_plain_hashes() {
     assert_eq!(size_of::<Hash>(), size_of::<Entries<2>>());
     let limits = limits(1);
     let mut hash = Hash::default();

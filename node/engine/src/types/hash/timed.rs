@@ -7,14 +7,14 @@
 
 use alloc::vec::Vec;
 
-use super::deadlines::Deadlines;
+use super::expiry_index::ExpiryIndex;
 use crate::keyspace::Expiry;
 use crate::types::packed::{Element, Encoded, Entries};
 use crate::types::table::Table;
 
 /// A hash with field TTLs.
 #[derive(Clone, Debug)]
-pub(super) enum Timed {
+pub(super) enum TimedHash {
     Compact(Entries<3>),
     Table(TimedTable),
 }
@@ -24,52 +24,52 @@ pub(super) enum Timed {
 pub(super) struct TimedTable {
     /// Fields and values.
     pub table: Table<2>,
-    pub deadlines: Deadlines,
+    pub expiry_index: ExpiryIndex,
 }
 
-impl Timed {
+impl TimedHash {
     /// Converts a compact hash. No field has a TTL.
-    pub fn of_compact(entries: &Entries<2>) -> Timed {
+    pub fn of_compact(entries: &Entries<2>) -> TimedHash {
         let mut timed = Entries::default();
         for [field, value] in entries.iter() {
             timed.push(&[field, value, Element::Integer(0)].map(Encoded::new));
         }
-        Timed::Compact(timed)
+        TimedHash::Compact(timed)
     }
 
     /// Converts a table. No field has a TTL.
-    pub fn of_table(table: Table<2>) -> Timed {
-        Timed::Table(TimedTable { table, deadlines: Deadlines::default() })
+    pub fn of_table(table: Table<2>) -> TimedHash {
+        TimedHash::Table(TimedTable { table, expiry_index: ExpiryIndex::default() })
     }
 
     /// See [`super::Hash::snapshot_copy`].
-    pub fn image(&self) -> Timed {
+    pub fn snapshot_copy(&self) -> TimedHash {
         match self {
-            Timed::Compact(entries) => Timed::Compact(entries.clone()),
-            Timed::Table(TimedTable { table, deadlines }) => {
-                Timed::Table(TimedTable { table: table.image(), deadlines: deadlines.image() })
+            TimedHash::Compact(entries) => TimedHash::Compact(entries.clone()),
+            TimedHash::Table(TimedTable { table, expiry_index: deadlines }) => {
+                TimedHash::Table(TimedTable { table: table.snapshot_copy(), expiry_index: deadlines.snapshot_copy() })
             }
         }
     }
 
     pub fn len(&self) -> usize {
         match self {
-            Timed::Compact(entries) => entries.len(),
-            Timed::Table(timed) => timed.table.len(),
+            TimedHash::Compact(entries) => entries.len(),
+            TimedHash::Table(timed) => timed.table.len(),
         }
     }
 
     /// Returns a field's value and expiration time.
     pub fn get(&self, field: &Encoded<'_>) -> Option<(Element<'_>, Option<u64>)> {
         match self {
-            Timed::Compact(entries) => {
+            TimedHash::Compact(entries) => {
                 let [_, value, deadline] = entries.at(entries.find(field)?);
                 Some((value, deadline_of(deadline)))
             }
-            Timed::Table(timed) => {
+            TimedHash::Table(timed) => {
                 let at = timed.table.find(field)?;
                 let [_, value] = timed.table.get(at);
-                Some((value, timed.deadlines.of(at)))
+                Some((value, timed.expiry_index.of(at)))
             }
         }
     }
@@ -77,9 +77,9 @@ impl Timed {
     /// Sets a field; true if it is new.
     pub fn put(&mut self, field: &Encoded<'_>, value: &Encoded<'_>, expiry: Expiry) -> bool {
         match self {
-            Timed::Compact(entries) => {
+            TimedHash::Compact(entries) => {
                 let Some(range) = entries.find(field) else {
-                    place(entries, field, value, new_deadline(expiry, None));
+                    insert_sorted(entries, field, value, new_deadline(expiry, None));
                     return true;
                 };
                 let [_, _, old] = entries.at(range.clone());
@@ -89,11 +89,11 @@ impl Timed {
                 if new == old {
                     insert(entries, at, field, value, new);
                 } else {
-                    place(entries, field, value, new);
+                    insert_sorted(entries, field, value, new);
                 }
                 false
             }
-            Timed::Table(TimedTable { table, deadlines }) => {
+            TimedHash::Table(TimedTable { table, expiry_index: deadlines }) => {
                 let found = table.find(field);
                 let at = found.unwrap_or(table.len());
                 match found {
@@ -112,10 +112,10 @@ impl Timed {
     pub fn append(&mut self, entry: &[Encoded<'_>; 2], deadline_ms: Option<u64>) -> bool {
         let [field, value] = *entry;
         match self {
-            Timed::Compact(entries) => {
+            TimedHash::Compact(entries) => {
                 insert(entries, entries.byte_len(), &field, &value, deadline_ms)
             }
-            Timed::Table(TimedTable { table, deadlines }) => {
+            TimedHash::Table(TimedTable { table, expiry_index: deadlines }) => {
                 if !table.append(entry) {
                     return false;
                 }
@@ -128,14 +128,14 @@ impl Timed {
     /// Sets or clears the expiration time of an existing field.
     pub fn set_deadline(&mut self, field: &Encoded<'_>, deadline_ms: Option<u64>) {
         match self {
-            Timed::Compact(entries) => {
+            TimedHash::Compact(entries) => {
                 let Some(range) = entries.find(field) else { return };
                 let [_, value, _] = entries.at(range.clone());
                 let value = value.to_vec();
                 entries.remove(range);
-                place(entries, field, &Encoded::of(&value), deadline_ms);
+                insert_sorted(entries, field, &Encoded::of(&value), deadline_ms);
             }
-            Timed::Table(TimedTable { table, deadlines }) => {
+            TimedHash::Table(TimedTable { table, expiry_index: deadlines }) => {
                 if let Some(at) = table.find(field) {
                     deadlines.set(at, deadline_ms);
                 }
@@ -146,11 +146,11 @@ impl Timed {
     /// Removes a field; false if there was none.
     pub fn remove(&mut self, field: &Encoded<'_>) -> bool {
         match self {
-            Timed::Compact(entries) => {
+            TimedHash::Compact(entries) => {
                 let Some(range) = entries.find(field) else { return false };
                 entries.remove(range);
             }
-            Timed::Table(timed) => {
+            TimedHash::Table(timed) => {
                 let Some(at) = timed.table.find(field) else { return false };
                 timed.swap_remove(at);
             }
@@ -161,29 +161,29 @@ impl Timed {
     /// Returns the field with the earliest expiration time, if it has expired.
     pub fn first_expired(&self, now_ms: u64) -> Option<Vec<u8>> {
         match self {
-            Timed::Compact(entries) => {
+            TimedHash::Compact(entries) => {
                 let [field, _, deadline] = entries.iter().next()?;
                 deadline_of(deadline).filter(|at_ms| *at_ms <= now_ms).map(|_| field.to_vec())
             }
-            Timed::Table(timed) => {
-                let [field, _] = timed.table.get(timed.deadlines.first_expired(now_ms)?);
+            TimedHash::Table(timed) => {
+                let [field, _] = timed.table.get(timed.expiry_index.first_expired(now_ms)?);
                 Some(field.to_vec())
             }
         }
     }
 
     /// Removes up to `limit` expired fields, earliest first, and returns their number.
-    pub fn remove_expired(&mut self, now_ms: u64, most: usize) -> usize {
+    pub fn remove_expired(&mut self, now_ms: u64, limit: usize) -> usize {
         match self {
-            Timed::Compact(entries) => {
-                let expired = expired(entries, now_ms).min(most);
+            TimedHash::Compact(entries) => {
+                let expired = expired(entries, now_ms).min(limit);
                 (0..expired).for_each(|_| entries.remove(entries.range_of(0)));
                 expired
             }
-            Timed::Table(timed) => {
+            TimedHash::Table(timed) => {
                 let mut removed = 0;
-                while removed < most
-                    && let Some(at) = timed.deadlines.first_expired(now_ms)
+                while removed < limit
+                    && let Some(at) = timed.expiry_index.first_expired(now_ms)
                 {
                     timed.swap_remove(at);
                     removed += 1;
@@ -194,67 +194,67 @@ impl Timed {
     }
 
     /// Counts the expired fields, up to `limit`.
-    pub fn expired(&self, now_ms: u64, most: usize) -> usize {
+    pub fn expired(&self, now_ms: u64, limit: usize) -> usize {
         match self {
-            Timed::Compact(entries) => expired(entries, now_ms).min(most),
-            Timed::Table(timed) => timed.deadlines.expired(now_ms, most),
+            TimedHash::Compact(entries) => expired(entries, now_ms).min(limit),
+            TimedHash::Table(timed) => timed.expiry_index.expired(now_ms, limit),
         }
     }
 
     pub fn earliest_ms(&self) -> Option<u64> {
         match self {
-            Timed::Compact(entries) => {
+            TimedHash::Compact(entries) => {
                 entries.iter().next().and_then(|[_, _, deadline]| deadline_of(deadline))
             }
-            Timed::Table(timed) => timed.deadlines.earliest_ms(),
+            TimedHash::Table(timed) => timed.expiry_index.earliest_ms(),
         }
     }
 
     /// Returns whether this is a table in which no field has a TTL.
     pub fn is_plain_table(&self) -> bool {
-        matches!(self, Timed::Table(timed) if timed.deadlines.is_empty())
+        matches!(self, TimedHash::Table(timed) if timed.expiry_index.is_empty())
     }
 
     /// Returns the table and drops the TTLs. Panics on a compact hash.
     pub fn into_table(self) -> Table<2> {
         match self {
-            Timed::Table(timed) => timed.table,
-            Timed::Compact(_) => unreachable!("a compact hash has no table"),
+            TimedHash::Table(timed) => timed.table,
+            TimedHash::Compact(_) => unreachable!("a compact hash has no table"),
         }
     }
 
     /// Converts to the table representation.
     pub fn make_table(&mut self, seed: [u8; 16]) {
-        let Timed::Compact(entries) = self else { return };
-        let mut timed = TimedTable { table: Table::new(seed), deadlines: Deadlines::default() };
+        let TimedHash::Compact(entries) = self else { return };
+        let mut timed = TimedTable { table: Table::new(seed), expiry_index: ExpiryIndex::default() };
         for (at, [field, value, deadline]) in entries.iter().enumerate() {
             timed.table.push(&[Encoded::new(field), Encoded::new(value)]);
-            timed.deadlines.set(at, deadline_of(deadline));
+            timed.expiry_index.set(at, deadline_of(deadline));
         }
-        *self = Timed::Table(timed);
+        *self = TimedHash::Table(timed);
     }
 
     /// Estimates the number of allocations.
-    pub fn pieces(&self) -> usize {
+    pub fn allocation_count(&self) -> usize {
         match self {
-            Timed::Compact(_) => 1,
-            Timed::Table(timed) => timed.table.pieces() + timed.deadlines.pieces(),
+            TimedHash::Compact(_) => 1,
+            TimedHash::Table(timed) => timed.table.allocation_count() + timed.expiry_index.allocation_count(),
         }
     }
 
     /// Estimates the heap memory used, in bytes.
     pub fn heap_bytes(&self) -> usize {
-        size_of::<Timed>()
+        size_of::<TimedHash>()
             + match self {
-                Timed::Compact(entries) => entries.heap_bytes(),
-                Timed::Table(timed) => timed.table.heap_bytes() + timed.deadlines.heap_bytes(),
+                TimedHash::Compact(entries) => entries.heap_bytes(),
+                TimedHash::Table(timed) => timed.table.heap_bytes() + timed.expiry_index.heap_bytes(),
             }
     }
 }
 
 impl TimedTable {
     fn swap_remove(&mut self, at: usize) {
-        self.deadlines.swap_remove(at, self.table.len() - 1);
+        self.expiry_index.swap_remove(at, self.table.len() - 1);
         self.table.swap_remove(at);
     }
 }
@@ -277,14 +277,14 @@ fn new_deadline(expiry: Expiry, old: Option<u64>) -> Option<u64> {
 
 /// Counts the expired fields, which are at the front.
 fn expired(entries: &Entries<3>, now_ms: u64) -> usize {
-    let has_come = |[_, _, deadline]: &[Element<'_>; 3]| {
+    let has_expired = |[_, _, deadline]: &[Element<'_>; 3]| {
         deadline_of(*deadline).is_some_and(|at_ms| at_ms <= now_ms)
     };
-    entries.iter().take_while(has_come).count()
+    entries.iter().take_while(has_expired).count()
 }
 
 /// Inserts a field at its position in expiration order, after fields with the same time.
-fn place(
+fn insert_sorted(
     entries: &mut Entries<3>,
     field: &Encoded<'_>,
     value: &Encoded<'_>,

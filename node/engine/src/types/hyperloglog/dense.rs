@@ -12,18 +12,18 @@ const GROUP: usize = 4;
 pub(super) const BYTES: usize = HEADER + REGISTERS * BITS / 8;
 
 pub(super) fn get(registers: &[u8], index: usize) -> u8 {
-    let (at, shift) = place(index);
+    let (at, shift) = locate(index);
     (load(registers, at) >> shift & MASK) as u8
 }
 
 pub(super) fn set(registers: &mut [u8], index: usize, value: u8) {
-    let (at, shift) = place(index);
+    let (at, shift) = locate(index);
     let group = load(registers, at) & !(MASK << shift) | u32::from(value) << shift;
     registers[at..at + 3].copy_from_slice(&group.to_le_bytes()[..3]);
 }
 
 /// Returns the byte offset of a register's group and its bit offset in the group.
-fn place(index: usize) -> (usize, usize) {
+fn locate(index: usize) -> (usize, usize) {
     (index / GROUP * 3, index % GROUP * BITS)
 }
 

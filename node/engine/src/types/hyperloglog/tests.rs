@@ -22,7 +22,7 @@ fn dense_of(original: &HyperLogLog) -> HyperLogLog {
 
 proptest! {
     #[test]
-    fn sparse_registers_are_a_model_of_an_array(raises in raises(), max in 18_usize..600) {
+    fn sparse_registers_match_array_model(raises in raises(), max in 18_usize..600) {
         let mut model = vec![0; REGISTERS];
         let mut sketch = HyperLogLog::default();
         for (index, value) in raises {
@@ -43,7 +43,7 @@ proptest! {
     }
 
     #[test]
-    fn any_bytes_are_refused_or_read(mut bytes in many(any::<u8>(), 0..200), index in 0..REGISTERS) {
+    fn random_bytes_are_rejected_or_read_consistently(mut bytes in many(any::<u8>(), 0..200), index in 0..REGISTERS) {
         bytes.splice(0..0, *b"HYLL\x01\0\0\0\0\0\0\0\0\0\0\x80");
         let found = HyperLogLogRef::new(&bytes).expect("the header is right");
         let counted = found.count();
@@ -57,7 +57,7 @@ proptest! {
 }
 
 #[test]
-fn neighbours_are_joined_up_to_four() {
+fn adjacent_runs_merge_up_to_length_four() {
     let mut sketch = HyperLogLog::default();
     for index in [0, 2, 1, 3, 4] {
         assert_eq!(sketch.raise(index, 2, 3000), Ok(true));
@@ -68,7 +68,7 @@ fn neighbours_are_joined_up_to_four() {
 }
 
 #[test]
-fn only_the_right_header_is_read() {
+fn invalid_headers_are_rejected() {
     let empty = HyperLogLog::default();
     let right = empty.as_bytes();
     assert!(HyperLogLogRef::new(right).is_some());
@@ -85,6 +85,6 @@ fn only_the_right_header_is_read() {
 }
 
 #[test]
-fn the_machine_passes_its_self_test() {
+fn self_test_passes() {
     assert_eq!(self_test(), Ok(()));
 }

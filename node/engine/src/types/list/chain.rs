@@ -3,7 +3,7 @@
 use super::chunk::{Chunk, stored_len};
 use super::directory::Directory;
 use crate::types::packed::Encoded;
-use crate::types::{PIECE_BYTES, Removed};
+use crate::types::{BYTES_PER_ALLOCATION, Removed};
 
 /// Maximum encoded size of a chunk. A longer element gets its own chunk.
 pub(super) const CHUNK_BYTES: usize = 8192;
@@ -18,7 +18,7 @@ pub(super) struct Chain {
 
 /// The position of an element in a chain.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Place {
+pub(super) struct ChainPosition {
     /// Index of the chunk.
     pub chunk: usize,
     /// Index within the chunk.
@@ -48,7 +48,7 @@ impl Chain {
         self.byte_len
     }
 
-    pub fn pieces(&self) -> usize {
+    pub fn allocation_count(&self) -> usize {
         self.chunks.len()
     }
 
@@ -70,7 +70,7 @@ impl Chain {
                 if let Some(last) = full {
                     last.trim();
                 }
-                self.chunks.push_back(only(element));
+                self.chunks.push_back(chunk_with(element));
             }
         }
         self.count(element);
@@ -96,19 +96,19 @@ impl Chain {
                 if let Some(first) = full {
                     first.trim();
                 }
-                self.chunks.push_front(only(element));
+                self.chunks.push_front(chunk_with(element));
             }
         }
         self.count(element);
     }
 
     /// Locates the element at `index`, which must be below `len()`. Scans from the nearer end.
-    pub fn seek(&self, index: usize) -> Place {
+    pub fn seek(&self, index: usize) -> ChainPosition {
         if index < self.len / 2 {
             let mut before = 0;
             for (chunk, found) in self.chunks.iter().enumerate() {
                 if index < before + found.len() {
-                    return Place { chunk, index: index - before };
+                    return ChainPosition { chunk, index: index - before };
                 }
                 before += found.len();
             }
@@ -117,7 +117,7 @@ impl Chain {
             for (chunk, found) in (0..self.chunks.len()).rev().zip(self.chunks.iter().rev()) {
                 before -= found.len();
                 if index >= before {
-                    return Place { chunk, index: index - before };
+                    return ChainPosition { chunk, index: index - before };
                 }
             }
         }
@@ -126,7 +126,7 @@ impl Chain {
 
     /// Puts an element before the one at this index, which is below `len()`.
     pub fn insert(&mut self, index: usize, element: &Encoded<'_>) {
-        let Place { chunk: number, index } = self.seek(index);
+        let ChainPosition { chunk: number, index } = self.seek(index);
         self.count(element);
         if has_room(&self.chunks[number], element) {
             let at = self.chunks[number].seek(index);
@@ -136,31 +136,31 @@ impl Chain {
         } else if number > 0 && has_room(&self.chunks[number - 1], element) {
             self.chunks[number - 1].push_back(element);
         } else {
-            self.chunks.insert(number, only(element));
+            self.chunks.insert(number, chunk_with(element));
         }
     }
 
     /// Splits a full chunk and inserts an element between the halves.
     fn split_for(&mut self, number: usize, index: usize, element: &Encoded<'_>) {
         let chunk = &mut self.chunks[number];
-        let mut behind = chunk.split_off(chunk.seek(index), index);
+        let mut tail = chunk.split_off(chunk.seek(index), index);
         if has_room(chunk, element) {
             chunk.push_back(element);
-        } else if has_room(&behind, element) {
-            behind.push_front(element);
+        } else if has_room(&tail, element) {
+            tail.push_front(element);
         } else {
-            self.chunks.insert(number + 1, only(element));
-            self.chunks.insert(number + 2, behind);
+            self.chunks.insert(number + 1, chunk_with(element));
+            self.chunks.insert(number + 2, tail);
             return;
         }
-        self.chunks.insert(number + 1, behind);
+        self.chunks.insert(number + 1, tail);
     }
 
     /// Replaces the element at this index, which is below `len()`.
     pub fn replace(&mut self, index: usize, element: &Encoded<'_>) {
-        let place = self.seek(index);
-        let chunk = &mut self.chunks[place.chunk];
-        let at = chunk.seek(place.index);
+        let position = self.seek(index);
+        let chunk = &mut self.chunks[position.chunk];
+        let at = chunk.seek(position.index);
         let (old, new) = (chunk.next(at) - at, stored_len(element));
         if chunk.len() == 1 || chunk.byte_len() - old + new <= CHUNK_BYTES {
             chunk.replace(at, element);
@@ -181,7 +181,7 @@ impl Chain {
         if count == 0 {
             return RemovedChunks::default();
         }
-        let Place { chunk: mut at, index } = self.seek(index);
+        let ChainPosition { chunk: mut at, index } = self.seek(index);
         self.len -= count;
         let mut left = count;
         if index > 0 {
@@ -213,10 +213,10 @@ impl Chain {
     pub fn remove_equal(
         &mut self,
         element: &Encoded<'_>,
-        most: usize,
+        limit: usize,
         backwards: bool,
     ) -> (usize, RemovedChunks) {
-        let mut left = most;
+        let mut left = limit;
         for nth in 0..self.chunks.len() {
             let at = if backwards { self.chunks.len() - 1 - nth } else { nth };
             let (bytes, count) = self.chunks[at].remove_equal(element, left, backwards);
@@ -226,7 +226,7 @@ impl Chain {
                 break;
             }
         }
-        let removed = most - left;
+        let removed = limit - left;
         if removed == 0 {
             return (0, RemovedChunks::default());
         }
@@ -277,8 +277,8 @@ pub struct RemovedChunks {
 }
 
 impl Removed for RemovedChunks {
-    fn pieces(&self) -> usize {
-        self.chunks.len() + self.byte_len / PIECE_BYTES
+    fn allocation_count(&self) -> usize {
+        self.chunks.len() + self.byte_len / BYTES_PER_ALLOCATION
     }
 }
 
@@ -286,7 +286,7 @@ fn has_room(chunk: &Chunk, element: &Encoded<'_>) -> bool {
     chunk.byte_len() + stored_len(element) <= CHUNK_BYTES
 }
 
-fn only(element: &Encoded<'_>) -> Chunk {
+fn chunk_with(element: &Encoded<'_>) -> Chunk {
     let mut chunk = Chunk::default();
     chunk.push_back(element);
     chunk

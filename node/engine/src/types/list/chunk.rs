@@ -105,7 +105,7 @@ impl Chunk {
     /// Returns whether the element at offset `at` equals `element`.
     #[inline]
     pub fn holds(&self, at: usize, element: &Encoded<'_>) -> bool {
-        element.begins(&self.bytes[at..])
+        element.is_prefix_of(&self.bytes[at..])
     }
 
     /// Appends an element.
@@ -174,14 +174,14 @@ impl Chunk {
     pub fn remove_equal(
         &mut self,
         element: &Encoded<'_>,
-        most: usize,
+        limit: usize,
         backwards: bool,
     ) -> (usize, usize) {
         let mut found: Vec<usize> = self.offsets(0).filter(|&at| self.holds(at, element)).collect();
         if backwards {
-            found.drain(..found.len().saturating_sub(most));
+            found.drain(..found.len().saturating_sub(limit));
         } else {
-            found.truncate(most);
+            found.truncate(limit);
         }
         let size = stored_len(element);
         let Some(mut to) = found.first().copied() else { return (0, 0) };
@@ -258,10 +258,10 @@ pub(super) fn stored_len(element: &Encoded<'_>) -> usize {
 }
 
 #[inline]
-fn write(element: &Encoded<'_>, place: &mut [u8]) {
-    element.write(place);
+fn write(element: &Encoded<'_>, buf: &mut [u8]) {
+    element.write(buf);
     let (trailer, len) = trailer(element.len());
-    place[element.len()..].copy_from_slice(&trailer[..len]);
+    buf[element.len()..].copy_from_slice(&trailer[..len]);
 }
 
 /// Encodes a size so that it can be read backwards. Returns the bytes and their count.

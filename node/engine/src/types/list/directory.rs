@@ -64,18 +64,18 @@ impl Directory {
         if number == self.len {
             return self.push_back(chunk);
         }
-        let (mut block, mut at) = self.place_of(number);
+        let (mut block, mut at) = self.locate(number);
         if self.blocks[block].len() == BLOCK_MAX {
             let upper = self.blocks[block].split_off(BLOCK_MAX / 2);
             self.blocks.insert(block + 1, upper);
-            (block, at) = self.place_of(number);
+            (block, at) = self.locate(number);
         }
         self.blocks[block].insert(at, Arc::new(chunk));
         self.len += 1;
     }
 
     pub fn remove(&mut self, number: usize) -> Chunk {
-        let (block, at) = self.place_of(number);
+        let (block, at) = self.locate(number);
         let chunk = self.blocks[block].remove(at).expect("the index is in bounds");
         self.len -= 1;
         if self.blocks[block].is_empty() {
@@ -91,9 +91,9 @@ impl Directory {
         if numbers.is_empty() {
             return Directory::default();
         }
-        let behind = self.split_off(numbers.end);
+        let tail = self.split_off(numbers.end);
         let taken = self.split_off(numbers.start);
-        self.append(behind);
+        self.append(tail);
         taken
     }
 
@@ -115,7 +115,7 @@ impl Directory {
         if number == self.len {
             return Directory::default();
         }
-        let (block, at) = self.place_of(number);
+        let (block, at) = self.locate(number);
         let mut blocks = self.blocks.split_off(block);
         if at > 0 {
             let rest = blocks[0].split_off(at);
@@ -126,10 +126,10 @@ impl Directory {
         taken
     }
 
-    fn append(&mut self, mut behind: Directory) {
+    fn append(&mut self, mut tail: Directory) {
         let seam = self.blocks.len();
-        self.blocks.append(&mut behind.blocks);
-        self.len += behind.len;
+        self.blocks.append(&mut tail.blocks);
+        self.len += tail.len;
         if seam > 0 {
             self.join(seam - 1);
         }
@@ -145,7 +145,7 @@ impl Directory {
     }
 
     /// Returns a chunk's block and its index in that block. Scans from the nearer end.
-    fn place_of(&self, number: usize) -> (usize, usize) {
+    fn locate(&self, number: usize) -> (usize, usize) {
         if number < self.len / 2 {
             let mut before = 0;
             for (block, chunks) in self.blocks.iter().enumerate() {
@@ -171,14 +171,14 @@ impl Index<usize> for Directory {
     type Output = Chunk;
 
     fn index(&self, number: usize) -> &Chunk {
-        let (block, at) = self.place_of(number);
+        let (block, at) = self.locate(number);
         &self.blocks[block][at]
     }
 }
 
 impl IndexMut<usize> for Directory {
     fn index_mut(&mut self, number: usize) -> &mut Chunk {
-        let (block, at) = self.place_of(number);
+        let (block, at) = self.locate(number);
         Arc::make_mut(&mut self.blocks[block][at])
     }
 }
@@ -228,12 +228,12 @@ mod tests {
     }
 
     /// Returns the addresses of all chunk pointers.
-    fn places(directory: &Directory) -> Vec<*const Arc<Chunk>> {
+    fn addresses(directory: &Directory) -> Vec<*const Arc<Chunk>> {
         directory.blocks.iter().flatten().map(core::ptr::from_ref).collect()
     }
 
     #[test]
-    fn no_push_moves_more_than_a_block() {
+    fn push_moves_at_most_one_block() {
         let mut all = 0;
         for at_front in [false, true] {
             let (mut directory, mut before) = (Directory::default(), Vec::new());
@@ -243,7 +243,7 @@ mod tests {
                 } else {
                     directory.push_back(chunk(number));
                 }
-                let mut after = places(&directory);
+                let mut after = addresses(&directory);
                 let new = if at_front { 0 } else { number };
                 let pushed = after.remove(new);
                 let moved = before.iter().zip(&after).filter(|(old, new)| old != new).count();
@@ -258,7 +258,7 @@ mod tests {
     }
 
     #[test]
-    fn it_is_a_sequence() {
+    fn matches_vec_model() {
         let (mut directory, mut model) = (Directory::default(), Vec::new());
         let mut random = crate::rng::Rng::new(7);
         for number in 0..6000 {

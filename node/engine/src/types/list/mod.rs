@@ -17,7 +17,7 @@ mod tests;
 
 use alloc::boxed::Box;
 
-use self::chain::{CHUNK_BYTES, Chain, Place};
+use self::chain::{CHUNK_BYTES, Chain, ChainPosition};
 use self::chunk::Chunk;
 use super::encoding::Encoding;
 use super::packed::{Element, Encoded};
@@ -33,36 +33,36 @@ const SAFE_BYTES: usize = 8192;
 /// The threshold between the listpack and quicklist encodings.
 #[derive(Clone, Copy, Debug)]
 pub struct ListLimits {
-    most: Most,
+    limit: SizeLimit,
 }
 
 #[derive(Clone, Copy, Debug)]
-enum Most {
+enum SizeLimit {
     Bytes(usize),
     Elements(usize),
 }
 
 impl ListLimits {
     pub fn new(settings: &Settings) -> Self {
-        let most = match settings.list_node_size {
-            size @ 0.. => Most::Elements((size as usize).max(1)),
-            class => Most::Bytes(2048 << class.unsigned_abs().min(5)),
+        let limit = match settings.list_node_size {
+            size @ 0.. => SizeLimit::Elements((size as usize).max(1)),
+            class => SizeLimit::Bytes(2048 << class.unsigned_abs().min(5)),
         };
-        ListLimits { most }
+        ListLimits { limit }
     }
 
     fn are_exceeded_by(self, bytes: usize, elements: usize) -> bool {
-        match self.most {
-            Most::Bytes(most) => bytes > most,
-            Most::Elements(most) => bytes > SAFE_BYTES || elements > most,
+        match self.limit {
+            SizeLimit::Bytes(limit) => bytes > limit,
+            SizeLimit::Elements(limit) => bytes > SAFE_BYTES || elements > limit,
         }
     }
 
     /// Returns whether a quicklist is small enough to convert back to a listpack.
-    fn leave_room_for(self, bytes: usize, elements: usize) -> bool {
-        match self.most {
-            Most::Bytes(most) => bytes <= most / 2,
-            Most::Elements(most) => elements <= most / 2,
+    fn allow_listpack(self, bytes: usize, elements: usize) -> bool {
+        match self.limit {
+            SizeLimit::Bytes(limit) => bytes <= limit / 2,
+            SizeLimit::Elements(limit) => elements <= limit / 2,
         }
     }
 }
@@ -79,27 +79,27 @@ pub enum End {
 /// A list value.
 #[derive(Clone, Debug)]
 pub struct List {
-    form: Form,
+    repr: Repr,
 }
 
 #[derive(Clone, Debug)]
-enum Form {
+enum Repr {
     Packed(Chunk),
     Chain(Box<Chain>),
 }
 
 impl Default for List {
     fn default() -> Self {
-        List { form: Form::Packed(Chunk::default()) }
+        List { repr: Repr::Packed(Chunk::default()) }
     }
 }
 
 impl List {
     #[inline]
     pub fn len(&self) -> usize {
-        match &self.form {
-            Form::Packed(chunk) => chunk.len(),
-            Form::Chain(chain) => chain.len(),
+        match &self.repr {
+            Repr::Packed(chunk) => chunk.len(),
+            Repr::Chain(chain) => chain.len(),
         }
     }
 
@@ -110,8 +110,8 @@ impl List {
 
     /// Converts to a quicklist if adding `texts` will exceed the limit. As in Redis, only their raw
     /// lengths count.
-    pub fn expect<'a>(&mut self, texts: impl Iterator<Item = &'a [u8]>, limits: ListLimits) {
-        let Form::Packed(chunk) = &self.form else { return };
+    pub fn prepare_for<'a>(&mut self, texts: impl Iterator<Item = &'a [u8]>, limits: ListLimits) {
+        let Repr::Packed(chunk) = &self.repr else { return };
         let start = (chunk.byte_len() + LISTPACK_FRAME, chunk.len());
         let (bytes, elements) =
             texts.fold(start, |(bytes, count), text| (bytes + text.len(), count + 1));
@@ -121,39 +121,39 @@ impl List {
     }
 
     /// Converts back to a listpack if removals have made the list small enough.
-    pub fn settle(&mut self, limits: ListLimits) {
-        let Form::Chain(chain) = &self.form else { return };
-        if limits.leave_room_for(chain.byte_len() + LISTPACK_FRAME, chain.len()) {
-            self.form = Form::Packed(chain.to_chunk());
+    pub fn compact_if_small(&mut self, limits: ListLimits) {
+        let Repr::Chain(chain) = &self.repr else { return };
+        if limits.allow_listpack(chain.byte_len() + LISTPACK_FRAME, chain.len()) {
+            self.repr = Repr::Packed(chain.to_chunk());
         }
     }
 
     /// Converts to a quicklist. Also used to restore the encoding from a snapshot.
     pub fn make_chain(&mut self) {
-        if let Form::Packed(chunk) = &mut self.form {
-            self.form = Form::Chain(Box::new(Chain::of(core::mem::take(chunk))));
+        if let Repr::Packed(chunk) = &mut self.repr {
+            self.repr = Repr::Chain(Box::new(Chain::of(core::mem::take(chunk))));
         }
     }
 
     /// Adds an element at one of the ends.
     pub fn push(&mut self, end: End, text: &[u8]) {
         let element = Encoded::of(text);
-        match (&mut self.form, end) {
-            (Form::Packed(chunk), End::Front) => chunk.push_front(&element),
-            (Form::Packed(chunk), End::Back) => chunk.push_back(&element),
-            (Form::Chain(chain), End::Front) => chain.push_front(&element),
-            (Form::Chain(chain), End::Back) => chain.push_back(&element),
+        match (&mut self.repr, end) {
+            (Repr::Packed(chunk), End::Front) => chunk.push_front(&element),
+            (Repr::Packed(chunk), End::Back) => chunk.push_back(&element),
+            (Repr::Chain(chain), End::Front) => chain.push_front(&element),
+            (Repr::Chain(chain), End::Back) => chain.push_back(&element),
         }
     }
 
     /// Appends `count` elements in canonical listpack encoding, including their trailing sizes.
     pub fn append_packed(&mut self, packed: &[u8], count: usize) {
-        match &mut self.form {
-            Form::Packed(chunk) => chunk.append_packed(packed, count),
-            Form::Chain(chain) if count == 1 || packed.len() <= CHUNK_BYTES => {
+        match &mut self.repr {
+            Repr::Packed(chunk) => chunk.append_packed(packed, count),
+            Repr::Chain(chain) if count == 1 || packed.len() <= CHUNK_BYTES => {
                 chain.append_packed(packed, count);
             }
-            Form::Chain(chain) => {
+            Repr::Chain(chain) => {
                 let chunk = Chunk::of_packed(packed, count);
                 let elements = chunk.offsets(0).map(|at| Encoded::new(chunk.read(at)));
                 elements.for_each(|element| chain.push_back(&element));
@@ -164,12 +164,12 @@ impl List {
     /// Iterates over the listpack-encoded elements from `index` on, in runs of arbitrary length.
     /// Yields the bytes and element count of each run.
     pub fn packed(&self, index: usize) -> impl Iterator<Item = (&[u8], usize)> {
-        let place = match &self.form {
-            Form::Chain(chain) if index < chain.len() => chain.seek(index),
-            _ => Place { chunk: 0, index: index.min(self.len()) },
+        let position = match &self.repr {
+            Repr::Chain(chain) if index < chain.len() => chain.seek(index),
+            _ => ChainPosition { chunk: 0, index: index.min(self.len()) },
         };
-        let mut skipped = Some(place.index);
-        self.chunks().skip(place.chunk).map(move |chunk| {
+        let mut skipped = Some(position.index);
+        self.chunks().skip(position.chunk).map(move |chunk| {
             let first = skipped.take().unwrap_or(0);
             (chunk.packed(first), chunk.len() - first)
         })
@@ -183,9 +183,9 @@ impl List {
     /// Replaces the element at `index`, which must be below `len()`.
     pub fn replace(&mut self, index: usize, text: &[u8]) {
         let element = Encoded::of(text);
-        match &mut self.form {
-            Form::Packed(chunk) => chunk.replace(chunk.seek(index), &element),
-            Form::Chain(chain) => chain.replace(index, &element),
+        match &mut self.repr {
+            Repr::Packed(chunk) => chunk.replace(chunk.seek(index), &element),
+            Repr::Chain(chain) => chain.replace(index, &element),
         }
     }
 
@@ -195,9 +195,9 @@ impl List {
             return self.push(End::Back, text);
         }
         let element = Encoded::of(text);
-        match &mut self.form {
-            Form::Packed(chunk) => chunk.insert(chunk.seek(index), &element),
-            Form::Chain(chain) => chain.insert(index, &element),
+        match &mut self.repr {
+            Repr::Packed(chunk) => chunk.insert(chunk.seek(index), &element),
+            Repr::Chain(chain) => chain.insert(index, &element),
         }
     }
 
@@ -207,24 +207,24 @@ impl List {
         if count == 0 {
             return RemovedChunks::default();
         }
-        match &mut self.form {
-            Form::Packed(chunk) => {
+        match &mut self.repr {
+            Repr::Packed(chunk) => {
                 chunk.remove(index, count);
                 RemovedChunks::default()
             }
-            Form::Chain(chain) => chain.remove(index, count),
+            Repr::Chain(chain) => chain.remove(index, count),
         }
     }
 
     /// Removes up to `limit` elements equal to `text`, counting from one end, and returns their
     /// number.
-    pub fn remove_equal(&mut self, text: &[u8], most: usize, from: End) -> (usize, RemovedChunks) {
+    pub fn remove_equal(&mut self, text: &[u8], limit: usize, from: End) -> (usize, RemovedChunks) {
         let (element, backwards) = (Encoded::of(text), from == End::Back);
-        match &mut self.form {
-            Form::Packed(chunk) => {
-                (chunk.remove_equal(&element, most, backwards).1, RemovedChunks::default())
+        match &mut self.repr {
+            Repr::Packed(chunk) => {
+                (chunk.remove_equal(&element, limit, backwards).1, RemovedChunks::default())
             }
-            Form::Chain(chain) => chain.remove_equal(&element, most, backwards),
+            Repr::Chain(chain) => chain.remove_equal(&element, limit, backwards),
         }
     }
 
@@ -235,13 +235,13 @@ impl List {
 
     /// Iterates over up to `count` elements starting at `index`.
     pub fn range(&self, index: usize, count: usize) -> impl Iterator<Item = Element<'_>> {
-        let place = match &self.form {
-            Form::Chain(chain) if index < chain.len() => chain.seek(index),
-            _ => Place { chunk: 0, index: index.min(self.len()) },
+        let position = match &self.repr {
+            Repr::Chain(chain) if index < chain.len() => chain.seek(index),
+            _ => ChainPosition { chunk: 0, index: index.min(self.len()) },
         };
         let count = count.min(self.len().saturating_sub(index));
-        let mut skipped = Some(place.index);
-        let elements = self.chunks().skip(place.chunk).flat_map(move |chunk| {
+        let mut skipped = Some(position.index);
+        let elements = self.chunks().skip(position.chunk).flat_map(move |chunk| {
             let first = skipped.take().unwrap_or(0);
             chunk.offsets(first).map(|at| chunk.read(at))
         });
@@ -256,7 +256,7 @@ impl List {
 
     /// Iterates over the indexes of elements equal to `text`, from one end, examining at most
     /// `limit` elements.
-    pub fn positions(&self, text: &[u8], from: End, most: usize) -> impl Iterator<Item = usize> {
+    pub fn positions(&self, text: &[u8], from: End, limit: usize) -> impl Iterator<Item = usize> {
         let element = Encoded::of(text);
         let (forwards, backwards) = match from {
             End::Front => (Some(self.chunks()), None),
@@ -270,45 +270,45 @@ impl List {
             chunk.offsets_backwards().map(move |at| chunk.holds(at, &element))
         });
         let last = self.len().wrapping_sub(1);
-        let equal = forwards.chain(backwards).take(most).enumerate().filter(|(_, equal)| *equal);
+        let equal = forwards.chain(backwards).take(limit).enumerate().filter(|(_, equal)| *equal);
         equal.map(move |(step, _)| if from == End::Front { step } else { last - step })
     }
 
     pub fn encoding(&self) -> Encoding {
-        match &self.form {
-            Form::Packed(_) => Encoding::Listpack,
-            Form::Chain(_) => Encoding::Quicklist,
+        match &self.repr {
+            Repr::Packed(_) => Encoding::Listpack,
+            Repr::Chain(_) => Encoding::Quicklist,
         }
     }
 
     /// Estimates the memory used, in bytes.
     pub fn memory_bytes(&self) -> usize {
-        let heap = match &self.form {
-            Form::Packed(chunk) => chunk.heap_bytes(),
-            Form::Chain(chain) => size_of::<Chain>() + chain.heap_bytes(),
+        let heap = match &self.repr {
+            Repr::Packed(chunk) => chunk.heap_bytes(),
+            Repr::Chain(chain) => size_of::<Chain>() + chain.heap_bytes(),
         };
         size_of::<List>() + heap
     }
 
-    pub fn pieces(&self) -> usize {
-        match &self.form {
-            Form::Packed(_) => 1,
-            Form::Chain(chain) => chain.pieces(),
+    pub fn allocation_count(&self) -> usize {
+        match &self.repr {
+            Repr::Packed(_) => 1,
+            Repr::Chain(chain) => chain.allocation_count(),
         }
     }
 
     /// Returns the encoded size of all elements, including their trailing sizes.
     pub fn byte_len(&self) -> usize {
-        match &self.form {
-            Form::Packed(chunk) => chunk.byte_len(),
-            Form::Chain(chain) => chain.byte_len(),
+        match &self.repr {
+            Repr::Packed(chunk) => chunk.byte_len(),
+            Repr::Chain(chain) => chain.byte_len(),
         }
     }
 
     fn chunks(&self) -> impl DoubleEndedIterator<Item = &Chunk> {
-        let (packed, chain) = match &self.form {
-            Form::Packed(chunk) => (Some(chunk), None),
-            Form::Chain(chain) => (None, Some(chain)),
+        let (packed, chain) = match &self.repr {
+            Repr::Packed(chunk) => (Some(chunk), None),
+            Repr::Chain(chain) => (None, Some(chain)),
         };
         packed.into_iter().chain(chain.into_iter().flat_map(|chain| chain.chunks()))
     }

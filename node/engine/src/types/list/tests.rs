@@ -84,7 +84,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(96))]
 
     #[test]
-    fn it_is_a_sequence(
+    fn matches_vec_model(
         steps in prop::collection::vec(step(), 0..250),
         node_size in prop_oneof![Just(-2), Just(-1), Just(3), Just(100)],
     ) {
@@ -98,12 +98,12 @@ proptest! {
             }
             match &step {
                 Step::Push(_, text) | Step::Insert(_, text) | Step::Replace(_, text) => {
-                    list.expect([&text[..]].into_iter(), limits);
+                    list.prepare_for([&text[..]].into_iter(), limits);
                 }
                 Step::Remove(..) | Step::RemoveEqual(..) => {}
             }
             apply(&mut list, &mut model, step);
-            list.settle(limits);
+            list.compact_if_small(limits);
             prop_assert_eq!(list.len(), model.len());
         }
         prop_assert_eq!(elements(&image.0), image.1);
@@ -120,19 +120,19 @@ proptest! {
 }
 
 #[test]
-fn limits_decide_the_form() {
+fn limits_determine_encoding() {
     let grow = |node_size, count: usize, len: usize| {
         let limits =
             ListLimits::new(&Settings { list_node_size: node_size, ..Settings::default() });
         let mut list = List::default();
         let text = alloc::vec![b'x'; len];
         for _ in 0..count {
-            list.expect([&text[..]].into_iter(), limits);
+            list.prepare_for([&text[..]].into_iter(), limits);
             list.push(End::Back, &text);
         }
         let grown = list.encoding();
         drop(list.remove(0, count / 2 + 1));
-        list.settle(limits);
+        list.compact_if_small(limits);
         (grown, list.encoding())
     };
     for (node_size, count, len, expected) in [
@@ -155,7 +155,7 @@ fn limits_decide_the_form() {
 }
 
 #[test]
-fn a_long_list_is_quick_at_both_ends_and_lean() {
+fn long_list_has_low_memory_overhead() {
     let mut list = List::default();
     list.make_chain();
     for n in 0..100_000 {

@@ -51,7 +51,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_buffer_grows_by_the_sizes_of_allocations() {
+    fn buffer_grows_by_size_class() {
         for (bytes, size) in
             [(1, 8), (8, 8), (63, 64), (65, 80), (128, 128), (129, 160), (200, 224), (8190, 8192)]
         {

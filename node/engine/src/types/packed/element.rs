@@ -127,10 +127,10 @@ impl<'a> Encoded<'a> {
 
     /// Writes the encoding to the start of `buf`.
     #[inline]
-    pub fn write(&self, place: &mut [u8]) {
+    pub fn write(&self, buf: &mut [u8]) {
         let (head, tail) = self.parts();
-        place[..head.len()].copy_from_slice(head);
-        place[head.len()..][..tail.len()].copy_from_slice(tail);
+        buf[..head.len()].copy_from_slice(head);
+        buf[head.len()..][..tail.len()].copy_from_slice(tail);
     }
 
     /// Appends the encoding.
@@ -143,10 +143,10 @@ impl<'a> Encoded<'a> {
 
     /// Returns whether `buf` starts with this element.
     #[inline]
-    pub fn begins(&self, place: &[u8]) -> bool {
+    pub fn is_prefix_of(&self, buf: &[u8]) -> bool {
         let (head, tail) = self.parts();
         // Most elements that are compared differ in the first byte already.
-        place[0] == head[0] && place.strip_prefix(head).is_some_and(|rest| rest.starts_with(tail))
+        buf[0] == head[0] && buf.strip_prefix(head).is_some_and(|rest| rest.starts_with(tail))
     }
 }
 
@@ -165,9 +165,9 @@ pub(crate) const fn trailer_len(size: usize) -> usize {
 
 /// Returns the encoded size of the element at the start of `buf`.
 #[inline]
-pub(in crate::types) fn size_of_first(place: &[u8]) -> usize {
-    match SIZES[usize::from(place[0])] {
-        0 => size_of_long(place),
+pub(in crate::types) fn size_of_first(buf: &[u8]) -> usize {
+    match SIZES[usize::from(buf[0])] {
+        0 => size_of_long(buf),
         size => usize::from(size),
     }
 }
@@ -180,8 +180,8 @@ pub(super) fn size_by_head(head: u8) -> Option<usize> {
 
 /// Like [`size_of_first`], but includes the trailing size field.
 #[inline]
-pub(crate) fn packed_size(place: &[u8]) -> usize {
-    let size = size_of_first(place);
+pub(crate) fn packed_size(buf: &[u8]) -> usize {
+    let size = size_of_first(buf);
     size + trailer_len(size)
 }
 
@@ -205,30 +205,30 @@ const SIZES: [u8; 256] = {
     sizes
 };
 
-fn size_of_long(place: &[u8]) -> usize {
-    match place[0] {
-        head @ 0xe0..0xf0 => 2 + (usize::from(head & 0x0f) << 8 | usize::from(place[1])),
-        0xf0 => 5 + little_endian(&place[1..5]) as usize,
+fn size_of_long(buf: &[u8]) -> usize {
+    match buf[0] {
+        head @ 0xe0..0xf0 => 2 + (usize::from(head & 0x0f) << 8 | usize::from(buf[1])),
+        0xf0 => 5 + little_endian(&buf[1..5]) as usize,
         head => unreachable!("invalid element header {head:#x}"),
     }
 }
 
 /// Decodes the element at the start of `buf` and returns it with its encoded size.
 #[inline]
-pub(in crate::types) fn first(place: &[u8]) -> (Element<'_>, usize) {
-    let size = size_of_first(place);
-    let payload = |head_len: usize| Element::Bytes(&place[head_len..size]);
-    let element = match place[0] {
+pub(in crate::types) fn first(buf: &[u8]) -> (Element<'_>, usize) {
+    let size = size_of_first(buf);
+    let payload = |head_len: usize| Element::Bytes(&buf[head_len..size]);
+    let element = match buf[0] {
         small @ 0..0x80 => Element::Integer(i64::from(small)),
         0x80..0xc0 => payload(1),
         head @ 0xc0..0xe0 => {
             let high = u64::from(head & 0x1f) << 8;
-            Element::Integer(signed(high | u64::from(place[1]), 13))
+            Element::Integer(signed(high | u64::from(buf[1]), 13))
         }
         0xe0..0xf0 => payload(2),
         0xf0 => payload(5),
         _ => {
-            let digits = &place[1..size];
+            let digits = &buf[1..size];
             Element::Integer(signed(little_endian(digits), digits.len() as u32 * 8))
         }
     };
@@ -258,7 +258,7 @@ mod tests {
         Encoded::of(text).append(&mut out);
         let written = out.len();
         assert_eq!(written, Encoded::of(text).len());
-        assert!(Encoded::of(text).begins(&out));
+        assert!(Encoded::of(text).is_prefix_of(&out));
         out.push(0xff);
         let (element, size) = first(&out);
         assert_eq!((element.to_vec().as_slice(), size), (text, written));
@@ -266,7 +266,7 @@ mod tests {
     }
 
     #[test]
-    fn sizes_are_those_of_a_listpack() {
+    fn encoded_sizes_match_listpack() {
         for (text, size) in [
             ("0", 1),
             ("127", 1),

@@ -36,7 +36,7 @@ impl<const WIDTH: usize> Entries<WIDTH> {
     /// The elements of an entry that [`Entries::find`] found.
     #[inline]
     pub fn at(&self, range: Range<usize>) -> [Element<'_>; WIDTH] {
-        words(&self.bytes[range])
+        decode_entry(&self.bytes[range])
     }
 
     /// Prefetches the start of the buffer. The hardware prefetcher follows a linear scan from
@@ -54,8 +54,8 @@ impl<const WIDTH: usize> Entries<WIDTH> {
     #[inline]
     pub fn push(&mut self, entry: &[Encoded<'_>; WIDTH]) {
         buffer::reserve(&mut self.bytes, entry.iter().map(Encoded::len).sum());
-        for word in entry {
-            word.append(&mut self.bytes);
+        for encoded in entry {
+            encoded.append(&mut self.bytes);
         }
         self.count += 1;
     }
@@ -68,10 +68,10 @@ impl<const WIDTH: usize> Entries<WIDTH> {
     /// Inserts an entry at byte offset `at`. Its key must not exist.
     pub fn insert(&mut self, at: usize, entry: &[Encoded<'_>; WIDTH]) {
         let size = entry.iter().map(Encoded::len).sum();
-        let mut place = buffer::resize_range(&mut self.bytes, at..at, size);
-        for word in entry {
-            word.write(place);
-            place = &mut place[word.len()..];
+        let mut buf = buffer::resize_range(&mut self.bytes, at..at, size);
+        for encoded in entry {
+            encoded.write(buf);
+            buf = &mut buf[encoded.len()..];
         }
         self.count += 1;
     }
@@ -85,8 +85,8 @@ impl<const WIDTH: usize> Entries<WIDTH> {
     /// Replaces what follows the key of an entry that [`Entries::find`] found.
     pub fn replace(&mut self, range: Range<usize>, value: &Encoded<'_>) {
         let key_size = element::size_of_first(&self.bytes[range.clone()]);
-        let place = range.start + key_size..range.end;
-        value.write(buffer::resize_range(&mut self.bytes, place, value.len()));
+        let buf = range.start + key_size..range.end;
+        value.write(buffer::resize_range(&mut self.bytes, buf, value.len()));
     }
 
     /// Removes an entry that [`Entries::find`] found; the last one takes its place.
@@ -138,13 +138,13 @@ impl<'a, const WIDTH: usize> Iterator for Iter<'a, WIDTH> {
         }
         let (entry, rest) = self.rest.split_at(entry_size::<WIDTH>(self.rest));
         self.rest = rest;
-        Some(words(entry))
+        Some(decode_entry(entry))
     }
 }
 
 /// Decodes the elements of one entry.
 #[inline]
-pub(in crate::types) fn words<const WIDTH: usize>(mut entry: &[u8]) -> [Element<'_>; WIDTH] {
+pub(in crate::types) fn decode_entry<const WIDTH: usize>(mut entry: &[u8]) -> [Element<'_>; WIDTH] {
     core::array::from_fn(|_| {
         let (element, size) = element::first(entry);
         entry = &entry[size..];
@@ -153,6 +153,6 @@ pub(in crate::types) fn words<const WIDTH: usize>(mut entry: &[u8]) -> [Element<
 }
 
 #[inline]
-pub(super) fn entry_size<const WIDTH: usize>(place: &[u8]) -> usize {
-    (0..WIDTH).fold(0, |at, _| at + element::size_of_first(&place[at..]))
+pub(super) fn entry_size<const WIDTH: usize>(buf: &[u8]) -> usize {
+    (0..WIDTH).fold(0, |at, _| at + element::size_of_first(&buf[at..]))
 }

@@ -8,4 +8,4 @@ mod search;
 
 pub use element::Element;
 pub(crate) use element::{Encoded, packed_size, trailer_len};
-pub(in crate::types) use entries::{Entries, Iter as PackedIter, words};
+pub(in crate::types) use entries::{Entries, Iter as PackedIter, decode_entry};

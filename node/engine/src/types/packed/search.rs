@@ -18,7 +18,7 @@ pub(super) fn find<const WIDTH: usize>(bytes: &[u8], key: &Encoded<'_>) -> Optio
         let rest = &bytes[at..];
         let Some(shape) = Shape::<WIDTH>::of(rest) else {
             let end = at + entry_size::<WIDTH>(rest);
-            if key.begins(rest) {
+            if key.is_prefix_of(rest) {
                 return Some(at..end);
             }
             at = end;
@@ -26,11 +26,11 @@ pub(super) fn find<const WIDTH: usize>(bytes: &[u8], key: &Encoded<'_>) -> Optio
         };
         let may_match = shape.heads[0] == needle.head;
         for entry in rest.chunks_exact(shape.size) {
-            if !shape.is_that_of(entry) {
+            if !shape.matches(entry) {
                 break;
             }
             let end = at + shape.size;
-            if may_match && needle.may_begin(&bytes[at..]) && key.begins(entry) {
+            if may_match && needle.may_begin(&bytes[at..]) && key.is_prefix_of(entry) {
                 return Some(at..end);
             }
             at = end;
@@ -62,7 +62,7 @@ impl<const WIDTH: usize> Shape<WIDTH> {
     }
 
     #[inline]
-    fn is_that_of(&self, entry: &[u8]) -> bool {
+    fn matches(&self, entry: &[u8]) -> bool {
         (0..WIDTH).all(|word| entry[self.offsets[word]] == self.heads[word])
     }
 }
@@ -112,7 +112,7 @@ mod tests {
     use crate::types::packed::Entries;
 
     #[test]
-    fn keys_of_all_shapes_are_found_and_no_others() {
+    fn finds_exactly_the_inserted_keys() {
         let long = [b'x'; 5000];
         let mut keys: Vec<Vec<u8>> = Vec::new();
         for n in 0..30_u8 {

@@ -3,8 +3,8 @@
 use alloc::vec::Vec;
 use core::ops::Range;
 
-use super::big::Big;
-use super::{Form, Set};
+use super::big::SetTable;
+use super::{Repr, Set};
 use crate::types::packed::{Element, Encoded};
 
 /// The members of a set that have not expired at some time.
@@ -67,38 +67,38 @@ impl<'a> Members<'a> {
     }
 
     /// Iterates over a range of storage positions, skipping expired members.
-    pub fn between(self, places: Range<usize>) -> impl Iterator<Item = Element<'a>> {
+    pub fn between(self, positions: Range<usize>) -> impl Iterator<Item = Element<'a>> {
         let gaps = self.gaps();
-        self.set.members_at(places.filter(move |at| gaps.is_none_or(|big| self.is_live(big, *at))))
+        self.set.members_at(positions.filter(move |at| gaps.is_none_or(|big| self.is_live(big, *at))))
     }
 
     /// Returns the members at the given indexes, each of which must be below [`Members::len`].
     pub fn at(
         self,
-        numbers: impl Iterator<Item = usize> + 'a,
+        indexes: impl Iterator<Item = usize> + 'a,
     ) -> impl Iterator<Item = Element<'a>> {
-        let places: Vec<usize> = match self.gaps() {
+        let positions: Vec<usize> = match self.gaps() {
             None => Vec::new(),
             Some(big) => (0..self.set.len()).filter(|at| self.is_live(big, *at)).collect(),
         };
-        self.set.members_at(numbers.map(move |nth| places.get(nth).copied().unwrap_or(nth)))
+        self.set.members_at(indexes.map(move |nth| positions.get(nth).copied().unwrap_or(nth)))
     }
 
     /// Returns the table if any member has a TTL.
     #[inline]
-    fn timed(self) -> Option<&'a Big> {
-        match &self.set.form {
-            Form::Table(big) if big.is_timed() => Some(big),
+    fn timed(self) -> Option<&'a SetTable> {
+        match &self.set.repr {
+            Repr::Table(big) if big.is_timed() => Some(big),
             _ => None,
         }
     }
 
     /// Returns the table if any member has expired.
-    fn gaps(self) -> Option<&'a Big> {
+    fn gaps(self) -> Option<&'a SetTable> {
         self.timed().filter(|big| big.earliest_ms().is_some_and(|at_ms| at_ms <= self.now_ms))
     }
 
-    fn is_live(self, big: &Big, at: usize) -> bool {
+    fn is_live(self, big: &SetTable, at: usize) -> bool {
         big.deadline_ms(at).is_none_or(|at_ms| at_ms > self.now_ms)
     }
 }

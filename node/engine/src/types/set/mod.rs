@@ -17,11 +17,11 @@ mod tests;
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 
-use self::big::Big;
+use self::big::SetTable;
 use self::integers::Integers;
 use super::encoding::Encoding;
 use super::packed::{Element, Encoded, Entries};
-use super::table::Search;
+use super::table::LookupPrefetch;
 use crate::keyspace::{KeyHasher, prefetch_whole};
 use crate::settings::Settings;
 
@@ -29,7 +29,7 @@ pub use members::Members;
 
 /// Maximum number of integers that are searched linearly. If the configuration allows larger
 /// intsets, they are stored in a table but still reported as `intset`.
-const SWEPT_MAX: usize = 1024;
+const LINEAR_SEARCH_MAX: usize = 1024;
 
 /// The encoding thresholds, and the hash seed for the table encoding.
 #[derive(Clone, Copy, Debug)]
@@ -54,19 +54,19 @@ impl SetLimits {
 /// A set value.
 #[derive(Clone, Debug)]
 pub struct Set {
-    form: Form,
+    repr: Repr,
 }
 
 #[derive(Clone, Debug)]
-enum Form {
+enum Repr {
     Integers(Integers),
     Compact(Entries<1>),
-    Table(Box<Big>),
+    Table(Box<SetTable>),
 }
 
 impl Default for Set {
     fn default() -> Self {
-        Set { form: Form::Integers(Integers::default()) }
+        Set { repr: Repr::Integers(Integers::default()) }
     }
 }
 
@@ -74,21 +74,21 @@ impl Set {
     /// Returns a copy for a snapshot. It shares storage with the original, so it is fast at any
     /// size, but it supports only iteration, not lookup or modification.
     #[must_use]
-    pub fn image(&self) -> Set {
-        let form = match &self.form {
-            Form::Table(big) => Form::Table(Box::new(big.image())),
+    pub fn snapshot_copy(&self) -> Set {
+        let repr = match &self.repr {
+            Repr::Table(big) => Repr::Table(Box::new(big.snapshot_copy())),
             small => small.clone(),
         };
-        Set { form }
+        Set { repr }
     }
 
     /// Returns the number of members, including expired ones.
     #[inline]
     pub fn len(&self) -> usize {
-        match &self.form {
-            Form::Integers(integers) => integers.len(),
-            Form::Compact(entries) => entries.len(),
-            Form::Table(big) => big.table.len(),
+        match &self.repr {
+            Repr::Integers(integers) => integers.len(),
+            Repr::Compact(entries) => entries.len(),
+            Repr::Table(big) => big.table.len(),
         }
     }
 
@@ -111,23 +111,23 @@ impl Set {
 
     #[inline]
     pub fn contains_element(&self, member: Element<'_>) -> bool {
-        match &self.form {
-            Form::Integers(integers) => match member {
+        match &self.repr {
+            Repr::Integers(integers) => match member {
                 Element::Integer(value) => integers.contains(value),
                 Element::Bytes(_) => false,
             },
-            Form::Compact(entries) => entries.find(&Encoded::new(member)).is_some(),
-            Form::Table(big) => big.table.find(&Encoded::new(member)).is_some(),
+            Repr::Compact(entries) => entries.find(&Encoded::new(member)).is_some(),
+            Repr::Table(big) => big.table.find(&Encoded::new(member)).is_some(),
         }
     }
 
     /// Returns the member at `index`, which must be below `len()`. This scans a compact set, so use
     /// [`Set::members_at`] for many indexes.
     pub fn member(&self, index: usize) -> Element<'_> {
-        let [member] = match &self.form {
-            Form::Integers(integers) => [Element::Integer(integers.get(index))],
-            Form::Compact(entries) => entries.at(entries.range_of(index)),
-            Form::Table(big) => big.table.get(index),
+        let [member] = match &self.repr {
+            Repr::Integers(integers) => [Element::Integer(integers.get(index))],
+            Repr::Compact(entries) => entries.at(entries.range_of(index)),
+            Repr::Table(big) => big.table.get(index),
         };
         member
     }
@@ -137,16 +137,16 @@ impl Set {
         &'a self,
         indexes: impl Iterator<Item = usize> + 'a,
     ) -> impl Iterator<Item = Element<'a>> {
-        let walked: Vec<_> = match &self.form {
-            Form::Compact(_) => self.iter().collect(),
-            Form::Integers(_) | Form::Table(_) => Vec::new(),
+        let walked: Vec<_> = match &self.repr {
+            Repr::Compact(_) => self.iter().collect(),
+            Repr::Integers(_) | Repr::Table(_) => Vec::new(),
         };
         indexes.map(move |at| walked.get(at).copied().unwrap_or_else(|| self.member(at)))
     }
 
     /// Adds a member; true if it is new.
     pub fn insert(&mut self, member: Element<'_>, limits: &SetLimits) -> bool {
-        if let Form::Table(big) = &mut self.form
+        if let Repr::Table(big) = &mut self.repr
             && big.encoding == Encoding::Hashtable
         {
             let encoded = Encoded::new(member);
@@ -157,15 +157,15 @@ impl Set {
         if self.contains_element(member) {
             return false;
         }
-        self.make_room(member, limits);
+        self.convert_for(member, limits);
         let encoded = Encoded::new(member);
-        match &mut self.form {
-            Form::Integers(integers) => {
+        match &mut self.repr {
+            Repr::Integers(integers) => {
                 let Element::Integer(value) = member else { unreachable!("the set was converted for a non-integer member") };
                 integers.push(value);
             }
-            Form::Compact(entries) => entries.push(&[encoded]),
-            Form::Table(big) => big.table.push(&[encoded]),
+            Repr::Compact(entries) => entries.push(&[encoded]),
+            Repr::Table(big) => big.table.push(&[encoded]),
         }
         true
     }
@@ -173,7 +173,7 @@ impl Set {
     /// Appends a member, for loading. Returns false for a duplicate, which a listpack does not
     /// detect.
     pub fn append(&mut self, member: Element<'_>, limits: &SetLimits) -> bool {
-        if let Form::Compact(entries) = &mut self.form {
+        if let Repr::Compact(entries) = &mut self.repr {
             entries.push(&[Encoded::new(member)]);
             return true;
         }
@@ -182,27 +182,27 @@ impl Set {
 
     /// Preallocates an empty set for `members` members (table) or `bytes` bytes (listpack).
     pub fn reserve(&mut self, members: usize, bytes: usize) {
-        match &mut self.form {
-            Form::Integers(_) => {}
-            Form::Compact(entries) => entries.reserve(bytes),
-            Form::Table(big) => big.table.reserve(members),
+        match &mut self.repr {
+            Repr::Integers(_) => {}
+            Repr::Compact(entries) => entries.reserve(bytes),
+            Repr::Table(big) => big.table.reserve(members),
         }
     }
 
     /// Removes a member and returns whether it existed. The last member takes its position.
     pub fn remove(&mut self, member: &[u8]) -> bool {
         let member = Element::of(member);
-        match &mut self.form {
-            Form::Integers(integers) => {
+        match &mut self.repr {
+            Repr::Integers(integers) => {
                 let Element::Integer(value) = member else { return false };
                 let Some(at) = integers.find(value) else { return false };
                 integers.swap_remove(at);
             }
-            Form::Compact(entries) => {
+            Repr::Compact(entries) => {
                 let Some(range) = entries.find(&Encoded::new(member)) else { return false };
                 entries.swap_remove(range);
             }
-            Form::Table(big) => {
+            Repr::Table(big) => {
                 let Some(at) = big.table.find(&Encoded::new(member)) else { return false };
                 big.swap_remove(at);
             }
@@ -212,24 +212,24 @@ impl Set {
 
     /// Removes the member at an index, which is below `len()`. The last member takes its place.
     pub fn swap_remove(&mut self, index: usize) {
-        match &mut self.form {
-            Form::Integers(integers) => integers.swap_remove(index),
-            Form::Compact(entries) => entries.swap_remove(entries.range_of(index)),
-            Form::Table(big) => big.swap_remove(index),
+        match &mut self.repr {
+            Repr::Integers(integers) => integers.swap_remove(index),
+            Repr::Compact(entries) => entries.swap_remove(entries.range_of(index)),
+            Repr::Table(big) => big.swap_remove(index),
         }
     }
 
     /// Returns whether any member has a TTL.
     #[inline]
     pub fn is_timed(&self) -> bool {
-        matches!(&self.form, Form::Table(big) if big.is_timed())
+        matches!(&self.repr, Repr::Table(big) if big.is_timed())
     }
 
     /// Returns the earliest expiration time of any member.
     #[inline]
     pub fn earliest_ms(&self) -> Option<u64> {
-        match &self.form {
-            Form::Table(big) => big.earliest_ms(),
+        match &self.repr {
+            Repr::Table(big) => big.earliest_ms(),
             _ => None,
         }
     }
@@ -239,7 +239,7 @@ impl Set {
         if deadline_ms.is_some() {
             self.make_table(Encoding::Hashtable, seed);
         }
-        if let Form::Table(big) = &mut self.form
+        if let Repr::Table(big) = &mut self.repr
             && let Some(at) = big.table.find(&Encoded::of(member))
         {
             big.set_deadline(at, deadline_ms);
@@ -254,22 +254,22 @@ impl Set {
 
     /// Returns the member with the earliest expiration time, if it has expired.
     pub fn first_expired(&self, now_ms: u64) -> Option<Vec<u8>> {
-        let Form::Table(big) = &self.form else { return None };
+        let Repr::Table(big) = &self.repr else { return None };
         big.first_expired(now_ms)
     }
 
     /// Removes up to `limit` expired members, earliest first, and returns their number.
-    pub fn remove_expired(&mut self, now_ms: u64, most: usize) -> usize {
-        match &mut self.form {
-            Form::Table(big) => big.remove_expired(now_ms, most),
+    pub fn remove_expired(&mut self, now_ms: u64, limit: usize) -> usize {
+        match &mut self.repr {
+            Repr::Table(big) => big.remove_expired(now_ms, limit),
             _ => 0,
         }
     }
 
     /// Returns the member at index `at`, expired or not, and its expiration time.
     pub fn record(&self, at: usize) -> (Element<'_>, Option<u64>) {
-        match &self.form {
-            Form::Table(big) => (self.member(at), big.deadline_ms(at)),
+        match &self.repr {
+            Repr::Table(big) => (self.member(at), big.deadline_ms(at)),
             _ => (self.member(at), None),
         }
     }
@@ -281,10 +281,10 @@ impl Set {
 
     /// All members in order, expired or not.
     pub fn iter(&self) -> impl Iterator<Item = Element<'_>> {
-        let (integers, compact, table) = match &self.form {
-            Form::Integers(integers) => (Some(integers.iter()), None, None),
-            Form::Compact(entries) => (None, Some(entries.iter()), None),
-            Form::Table(big) => (None, None, Some(big.table.iter())),
+        let (integers, compact, table) = match &self.repr {
+            Repr::Integers(integers) => (Some(integers.iter()), None, None),
+            Repr::Compact(entries) => (None, Some(entries.iter()), None),
+            Repr::Table(big) => (None, None, Some(big.table.iter())),
         };
         let integers = integers.into_iter().flatten().map(Element::Integer);
         let compact = compact.into_iter().flatten();
@@ -293,16 +293,16 @@ impl Set {
     }
 
     pub fn encoding(&self) -> Encoding {
-        match &self.form {
-            Form::Integers(_) => Encoding::Intset,
-            Form::Compact(_) => Encoding::Listpack,
-            Form::Table(big) => big.encoding,
+        match &self.repr {
+            Repr::Integers(_) => Encoding::Intset,
+            Repr::Compact(_) => Encoding::Listpack,
+            Repr::Table(big) => big.encoding,
         }
     }
 
     /// Converts to `encoding` unless the set already has it or a larger one. Used to restore a set
     /// that outgrew the limits and shrank again.
-    pub fn take_form(&mut self, encoding: Encoding, limits: &SetLimits) {
+    pub fn convert_to(&mut self, encoding: Encoding, limits: &SetLimits) {
         match (encoding, self.encoding()) {
             (Encoding::Listpack, Encoding::Intset) => self.make_compact(),
             (Encoding::Hashtable, _) => self.make_table(Encoding::Hashtable, limits.seed),
@@ -311,7 +311,7 @@ impl Set {
     }
 
     /// Converts back to a listpack if the remaining members fit.
-    pub fn settle(&mut self, limits: &SetLimits) {
+    pub fn compact_if_small(&mut self, limits: &SetLimits) {
         let fits = |member: Element<'_>| member.len() <= limits.value_bytes_max;
         if self.encoding() == Encoding::Hashtable
             && !self.is_timed()
@@ -324,25 +324,25 @@ impl Set {
 
     /// Converts to a table up front if a request adds more members than the current encoding
     /// allows.
-    pub fn expect(&mut self, first: &[u8], added: usize, limits: &SetLimits) {
+    pub fn prepare_for(&mut self, first: &[u8], added: usize, limits: &SetLimits) {
         let starts_packed = self.is_empty() && matches!(Element::of(first), Element::Bytes(_));
-        let most = match self.encoding() {
+        let limit = match self.encoding() {
             Encoding::Intset if starts_packed => limits.entries_max,
             Encoding::Intset => limits.integers_max,
             Encoding::Listpack => limits.entries_max,
             _ => return,
         };
-        if added > most {
+        if added > limit {
             self.make_table(Encoding::Hashtable, limits.seed);
         }
     }
 
     /// Estimates the memory used, in bytes.
     pub fn memory_bytes(&self) -> usize {
-        let heap = match &self.form {
-            Form::Integers(integers) => integers.heap_bytes(),
-            Form::Compact(entries) => entries.heap_bytes(),
-            Form::Table(big) => big.heap_bytes(),
+        let heap = match &self.repr {
+            Repr::Integers(integers) => integers.heap_bytes(),
+            Repr::Compact(entries) => entries.heap_bytes(),
+            Repr::Table(big) => big.heap_bytes(),
         };
         size_of::<Set>() + heap
     }
@@ -350,32 +350,32 @@ impl Set {
     /// Prefetches the data that `self` points to. `self` should already be cached.
     #[inline]
     pub fn prefetch(&self) {
-        match &self.form {
-            Form::Integers(_) => {}
-            Form::Compact(entries) => entries.prefetch(),
-            Form::Table(big) => prefetch_whole(big.as_ref()),
+        match &self.repr {
+            Repr::Integers(_) => {}
+            Repr::Compact(entries) => entries.prefetch(),
+            Repr::Table(big) => prefetch_whole(big.as_ref()),
         }
     }
 
     /// Starts prefetching a lookup of `member`. Call it after [`Set::prefetch`] has taken effect.
     #[inline]
-    pub(crate) fn begin_search(&self, member: &[u8]) -> Option<Search<'_>> {
-        match &self.form {
-            Form::Table(big) => Some(big.table.begin_search(&Encoded::of(member))),
+    pub(crate) fn begin_search(&self, member: &[u8]) -> Option<LookupPrefetch<'_>> {
+        match &self.repr {
+            Repr::Table(big) => Some(big.table.begin_search(&Encoded::of(member))),
             _ => None,
         }
     }
 
     /// Estimates the number of allocations.
-    pub fn pieces(&self) -> usize {
-        match &self.form {
-            Form::Integers(_) | Form::Compact(_) => 1,
-            Form::Table(big) => big.pieces(),
+    pub fn allocation_count(&self) -> usize {
+        match &self.repr {
+            Repr::Integers(_) | Repr::Compact(_) => 1,
+            Repr::Table(big) => big.allocation_count(),
         }
     }
 
     /// Converts the encoding if a new member does not fit the current one.
-    fn make_room(&mut self, member: Element<'_>, limits: &SetLimits) {
+    fn convert_for(&mut self, member: Element<'_>, limits: &SetLimits) {
         let len = self.len() + 1;
         let is_integer = matches!(member, Element::Integer(_));
         let fits_compact = len <= limits.entries_max && member.len() <= limits.value_bytes_max;
@@ -383,7 +383,7 @@ impl Set {
             Encoding::Intset if is_integer => {
                 if len > limits.integers_max {
                     self.make_table(Encoding::Hashtable, limits.seed);
-                } else if len > SWEPT_MAX {
+                } else if len > LINEAR_SEARCH_MAX {
                     self.make_table(Encoding::Intset, limits.seed);
                 }
             }
@@ -405,18 +405,18 @@ impl Set {
         for member in self.iter() {
             entries.push(&[Encoded::new(member)]);
         }
-        self.form = Form::Compact(entries);
+        self.repr = Repr::Compact(entries);
     }
 
     fn make_table(&mut self, reported: Encoding, seed: [u8; 16]) {
-        if let Form::Table(big) = &mut self.form {
+        if let Repr::Table(big) = &mut self.repr {
             big.encoding = reported;
             return;
         }
-        let mut big = Big::new(seed, reported);
+        let mut big = SetTable::new(seed, reported);
         for member in self.iter() {
             big.table.push(&[Encoded::new(member)]);
         }
-        self.form = Form::Table(Box::new(big));
+        self.repr = Repr::Table(Box::new(big));
     }
 }

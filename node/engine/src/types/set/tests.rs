@@ -76,7 +76,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(96))]
 
     #[test]
-    fn it_is_an_ordered_set(
+    fn matches_ordered_set_model(
         steps in prop_oneof![
             prop::collection::vec(step(0), 0..300),
             prop::collection::vec(step(1), 0..300),
@@ -84,11 +84,11 @@ proptest! {
         ],
     ) {
         let (mut set, mut model) = (Set::default(), Vec::new());
-        let mut image = (set.image(), model.clone());
+        let mut image = (set.snapshot_copy(), model.clone());
         for (nth, step) in steps.into_iter().enumerate() {
             if nth % 70 == 69 {
                 prop_assert_eq!(members(&image.0), image.1);
-                image = (set.image(), model.clone());
+                image = (set.snapshot_copy(), model.clone());
             }
             apply(&mut set, &mut model, step);
             prop_assert_eq!(set.len(), model.len());
@@ -103,14 +103,14 @@ proptest! {
         for member in set.iter() {
             rebuilt.insert(member, &limits());
         }
-        rebuilt.take_form(set.encoding(), &limits());
+        rebuilt.convert_to(set.encoding(), &limits());
         prop_assert_eq!(members(&rebuilt), model);
         prop_assert_eq!(rebuilt.encoding(), set.encoding());
     }
 }
 
 #[test]
-fn limits_decide_the_form() {
+fn limits_determine_encoding() {
     let numbers = |n: usize| (0..n).map(|n| format!("{n}")).collect::<Vec<_>>();
     let texts = |n: usize| (0..n).map(|n| format!("t{n}")).collect::<Vec<_>>();
     let and = |mut all: Vec<alloc::string::String>, more: &str| {
@@ -142,14 +142,14 @@ fn limits_decide_the_form() {
         ("x", 33, Encoding::Hashtable),
     ] {
         let mut set = Set::default();
-        set.expect(first.as_bytes(), added, &limits());
+        set.prepare_for(first.as_bytes(), added, &limits());
         assert_eq!(set.encoding(), expected, "{first} and {added}");
     }
 }
 
 /// An intset too large for linear search is stored in a table but keeps its reported encoding.
 #[test]
-fn many_integers_are_an_intset_in_a_table() {
+fn large_intset_keeps_its_encoding_name() {
     let limits = SetLimits { integers_max: 5000, ..limits() };
     let mut set = Set::default();
     for n in 0..5000 {
@@ -163,7 +163,7 @@ fn many_integers_are_an_intset_in_a_table() {
 }
 
 #[test]
-fn deadlines_stay_with_their_members() {
+fn member_ttls_follow_their_members() {
     let mut set = Set::default();
     let mut model: Vec<(i64, Option<u64>)> = (0..200).map(|n| (n, None)).collect();
     model.iter().for_each(|(n, _)| assert!(set.insert(Element::Integer(*n), &limits())));

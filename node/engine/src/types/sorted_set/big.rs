@@ -4,15 +4,15 @@ use alloc::boxed::Box;
 use alloc::vec::Vec;
 
 use super::members::Members;
-use super::tree::{self, Node, Position, Tree};
+use super::tree::{self, Node, SortKey, Tree};
 use crate::keyspace::KeyHasher;
 
 /// A set that shrinks from a much larger size to at most this many members is rebuilt to release
 /// memory.
-const FEW: usize = 256;
+const REBUILD_LEN_MAX: usize = 256;
 
 #[derive(Clone, Debug)]
-pub struct Big {
+pub struct LargeSortedSet {
     pub members: Members,
     pub tree: Tree,
 }
@@ -23,31 +23,31 @@ pub struct Leftovers {
     /// Removed tree nodes.
     _nodes: Vec<Node>,
     /// The old storage, if the set was rebuilt.
-    _outgrown: Option<Box<Big>>,
-    pieces: usize,
+    _outgrown: Option<Box<LargeSortedSet>>,
+    allocations: usize,
 }
 
 impl Leftovers {
-    pub fn pieces(&self) -> usize {
-        self.pieces
+    pub fn allocation_count(&self) -> usize {
+        self.allocations
     }
 }
 
-impl Big {
+impl LargeSortedSet {
     /// An empty set that hashes its members by `hasher`.
     pub fn new(hasher: KeyHasher) -> Box<Self> {
-        Box::new(Big { members: Members::new(hasher), tree: Tree::default() })
+        Box::new(LargeSortedSet { members: Members::new(hasher), tree: Tree::default() })
     }
 
     /// See [`super::SortedSet::snapshot_copy`].
-    pub fn image(&self) -> Box<Self> {
-        Box::new(Big { members: self.members.image(), tree: self.tree.clone() })
+    pub fn snapshot_copy(&self) -> Box<Self> {
+        Box::new(LargeSortedSet { members: self.members.snapshot_copy(), tree: self.tree.clone() })
     }
 
     /// Inserts a member or updates its score. Returns the old score.
-    pub fn insert(&mut self, position: &Position<'_>) -> Option<f64> {
-        let Big { members, tree } = self;
-        let Position { score, member } = *position;
+    pub fn insert(&mut self, position: &SortKey<'_>) -> Option<f64> {
+        let LargeSortedSet { members, tree } = self;
+        let SortKey { score, member } = *position;
         let Some(id) = members.find(member) else {
             let id = members.insert(member, score);
             tree.insert(position, id, members);
@@ -55,7 +55,7 @@ impl Big {
         };
         let old = members.score(id);
         if old != score {
-            tree.remove(&Position { score: old, member }, members);
+            tree.remove(&SortKey { score: old, member }, members);
             members.set_score(id, score);
             tree.insert(position, id, members);
         }
@@ -66,9 +66,9 @@ impl Big {
     pub fn remove(&mut self, member: &[u8]) -> Option<f64> {
         let id = self.members.find(member)?;
         let score = self.members.score(id);
-        self.tree.remove(&Position { score, member }, &self.members);
+        self.tree.remove(&SortKey { score, member }, &self.members);
         self.members.remove(id);
-        drop(self.pack_few());
+        drop(self.rebuild_if_sparse());
         Some(score)
     }
 
@@ -78,34 +78,34 @@ impl Big {
         let ids: Vec<_> = self.tree.ascend(first).take(count).map(|element| element.id).collect();
         let nodes = self.tree.remove_ranks(first, end);
         ids.into_iter().for_each(|id| self.members.remove(id));
-        let outgrown = self.pack_few();
-        let in_order = if nodes.is_empty() { 0 } else { tree::pieces(count) };
-        let pieces = in_order + outgrown.as_ref().map_or(0, |big| big.pieces());
-        Leftovers { _nodes: nodes, _outgrown: outgrown, pieces }
+        let outgrown = self.rebuild_if_sparse();
+        let in_order = if nodes.is_empty() { 0 } else { tree::allocation_count(count) };
+        let allocations = in_order + outgrown.as_ref().map_or(0, |big| big.allocation_count());
+        Leftovers { _nodes: nodes, _outgrown: outgrown, allocations }
     }
 
     /// Rebuilds the set if it has shrunk far below its peak size, and returns the old storage.
-    fn pack_few(&mut self) -> Option<Box<Big>> {
+    fn rebuild_if_sparse(&mut self) -> Option<Box<LargeSortedSet>> {
         let len = self.tree.len();
-        if len > FEW || self.members.places() < 16 * FEW {
+        if len > REBUILD_LEN_MAX || self.members.slot_count() < 16 * REBUILD_LEN_MAX {
             return None;
         }
-        let mut few = Big::new(self.members.hasher().clone());
+        let mut few = LargeSortedSet::new(self.members.hasher().clone());
         for element in self.tree.ascend(0) {
             let member = self.members.bytes(element.id);
-            few.insert(&Position { score: element.score, member });
+            few.insert(&SortKey { score: element.score, member });
         }
         core::mem::swap(self, &mut few);
         Some(few)
     }
 
     /// Estimates the number of allocations.
-    pub fn pieces(&self) -> usize {
-        tree::pieces(self.tree.len()) + self.members.pieces()
+    pub fn allocation_count(&self) -> usize {
+        tree::allocation_count(self.tree.len()) + self.members.allocation_count()
     }
 
     /// Approximate size in bytes.
     pub fn memory_bytes(&self) -> usize {
-        size_of::<Big>() + self.members.memory_bytes() + self.tree.memory_bytes()
+        size_of::<LargeSortedSet>() + self.members.memory_bytes() + self.tree.memory_bytes()
     }
 }

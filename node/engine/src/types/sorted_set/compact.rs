@@ -12,7 +12,7 @@
 use alloc::vec::Vec;
 use core::cmp::Ordering;
 
-use super::tree::Position;
+use super::tree::SortKey;
 use crate::types::packed::buffer;
 
 const HEADER: usize = 9;
@@ -50,7 +50,7 @@ impl Compact {
     }
 
     /// Inserts a new element at its sorted position.
-    pub fn insert(&mut self, position: &Position<'_>) {
+    pub fn insert(&mut self, position: &SortKey<'_>) {
         let mut at = 0;
         for (member, score) in self.iter() {
             if order(member, score, position) == Ordering::Greater {
@@ -72,7 +72,7 @@ impl Compact {
     }
 
     /// Appends an element that sorts last.
-    pub fn append(&mut self, position: &Position<'_>) {
+    pub fn append(&mut self, position: &SortKey<'_>) {
         let length = u8::try_from(position.member.len()).expect("compact members are at most 255 bytes");
         buffer::reserve(&mut self.bytes, HEADER + position.member.len());
         self.bytes.extend_from_slice(&position.score.to_le_bytes());
@@ -112,7 +112,7 @@ impl Compact {
     }
 }
 
-fn order(member: &[u8], score: f64, position: &Position<'_>) -> Ordering {
+fn order(member: &[u8], score: f64, position: &SortKey<'_>) -> Ordering {
     score
         .partial_cmp(&position.score)
         .expect("a score is never NaN")

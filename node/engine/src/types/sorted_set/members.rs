@@ -15,7 +15,7 @@ use alloc::vec::Vec;
 
 use hashbrown::HashTable;
 
-use super::CURSOR_LEFT_OUT;
+use super::CURSOR_OMITTED_BITS;
 use crate::keyspace::KeyHasher;
 use crate::types::records::Records;
 use crate::types::segments::Segments;
@@ -68,7 +68,7 @@ impl Members {
 
     /// Returns a copy for a snapshot that shares the records and has no index, so it supports only
     /// reading by ID.
-    pub fn image(&self) -> Self {
+    pub fn snapshot_copy(&self) -> Self {
         Members { records: self.records.clone(), ..Members::new(self.hasher.clone()) }
     }
 
@@ -132,17 +132,17 @@ impl Members {
     }
 
     /// Returns the number of record slots, including free ones.
-    pub fn places(&self) -> usize {
+    pub fn slot_count(&self) -> usize {
         self.records.len()
     }
 
-    pub fn pieces(&self) -> usize {
-        self.records.pieces() + self.tables.len()
+    pub fn allocation_count(&self) -> usize {
+        self.records.allocation_count() + self.tables.len()
     }
 
     /// Returns at least `count` members with hashes from `from` on, in hash order, and the hash to
     /// continue from, or `None` at the end.
-    pub fn walk(&self, from: u64, count: usize) -> (Vec<MemberId>, Option<u64>) {
+    pub fn scan(&self, from: u64, count: usize) -> (Vec<MemberId>, Option<u64>) {
         let mut found = Vec::new();
         let mut from = from;
         loop {
@@ -158,7 +158,7 @@ impl Members {
             });
             for (at, (hash, id)) in here.iter().enumerate() {
                 // Members with the same cursor prefix must be returned together.
-                let is_apart = |other: u64| (other ^ hash) >> CURSOR_LEFT_OUT != 0;
+                let is_apart = |other: u64| (other ^ hash) >> CURSOR_OMITTED_BITS != 0;
                 if found.len() >= count && (at == 0 || is_apart(here[at - 1].0)) {
                     return (found, Some(*hash));
                 }
@@ -260,7 +260,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_insertion_moves_more_than_a_part_of_the_index() {
+    fn insert_moves_a_bounded_number_of_index_entries() {
         let mut members = Members::new(KeyHasher::new([3; 16]));
         for n in 0..200_000 {
             let before = members.moved;

@@ -14,20 +14,20 @@ mod tree;
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 
-use big::{Big, Leftovers};
+use big::{LargeSortedSet, Leftovers};
 use compact::{Compact, MEMBER_MAX};
 use members::{MemberId, Members};
-use tree::{Element, Position};
+use tree::{Element, SortKey};
 
 use crate::keyspace::KeyHasher;
 use crate::settings::Settings;
 use crate::types::Removed;
 
 /// `ZSCAN` returns sets up to this size in one call, as Redis does for its compact encoding.
-const WALK_AT_ONCE: usize = 128;
+const SCAN_AT_ONCE_MAX: usize = 128;
 
 /// Number of low hash bits that a `ZSCAN` cursor omits.
-const CURSOR_LEFT_OUT: u32 = 32;
+const CURSOR_OMITTED_BITS: u32 = 32;
 
 /// The thresholds of the compact encoding, and the hasher for the large one.
 #[derive(Clone, Debug)]
@@ -53,13 +53,13 @@ impl Tuning {
 /// A sorted set.
 #[derive(Clone, Debug)]
 pub struct SortedSet {
-    form: Form,
+    repr: Repr,
 }
 
 #[derive(Clone, Debug)]
-enum Form {
+enum Repr {
     Compact(Compact),
-    Big(Box<Big>),
+    Big(Box<LargeSortedSet>),
 }
 
 /// Members removed from a sorted set, for lazy freeing.
@@ -83,36 +83,36 @@ impl RemovedMembers {
 }
 
 impl Removed for RemovedMembers {
-    fn pieces(&self) -> usize {
-        self.leftovers.pieces() + self.whole.as_ref().map_or(0, SortedSet::pieces)
+    fn allocation_count(&self) -> usize {
+        self.leftovers.allocation_count() + self.whole.as_ref().map_or(0, SortedSet::allocation_count)
     }
 }
 
 /// A member and its score. The member's bytes are looked up lazily.
 #[derive(Clone, Copy)]
-pub struct Ranked<'a> {
+pub struct ScoredMember<'a> {
     pub score: f64,
-    name: Name<'a>,
+    name: MemberRef<'a>,
 }
 
 #[derive(Clone, Copy)]
-enum Name<'a> {
+enum MemberRef<'a> {
     Bytes(&'a [u8]),
     Id(&'a Members, MemberId),
 }
 
-impl<'a> Ranked<'a> {
+impl<'a> ScoredMember<'a> {
     pub fn member(&self) -> &'a [u8] {
         match self.name {
-            Name::Bytes(bytes) => bytes,
-            Name::Id(members, id) => members.bytes(id),
+            MemberRef::Bytes(bytes) => bytes,
+            MemberRef::Id(members, id) => members.bytes(id),
         }
     }
 }
 
 impl Default for SortedSet {
     fn default() -> Self {
-        SortedSet { form: Form::Compact(Compact::default()) }
+        SortedSet { repr: Repr::Compact(Compact::default()) }
     }
 }
 
@@ -120,18 +120,18 @@ impl SortedSet {
     /// Returns a copy for a snapshot. It shares storage with the original, so it is fast at any
     /// size, but it supports only iteration, not lookup or modification.
     #[must_use]
-    pub fn image(&self) -> SortedSet {
-        let form = match &self.form {
-            Form::Compact(compact) => Form::Compact(compact.clone()),
-            Form::Big(big) => Form::Big(big.image()),
+    pub fn snapshot_copy(&self) -> SortedSet {
+        let repr = match &self.repr {
+            Repr::Compact(compact) => Repr::Compact(compact.clone()),
+            Repr::Big(big) => Repr::Big(big.snapshot_copy()),
         };
-        SortedSet { form }
+        SortedSet { repr }
     }
 
     pub fn len(&self) -> usize {
-        match &self.form {
-            Form::Compact(compact) => compact.len(),
-            Form::Big(big) => big.tree.len(),
+        match &self.repr {
+            Repr::Compact(compact) => compact.len(),
+            Repr::Big(big) => big.tree.len(),
         }
     }
 
@@ -141,21 +141,21 @@ impl SortedSet {
 
     /// Returns the `OBJECT ENCODING` name.
     pub fn encoding(&self) -> &'static str {
-        match self.form {
-            Form::Compact(_) => "listpack",
-            Form::Big(_) => "skiplist",
+        match self.repr {
+            Repr::Compact(_) => "listpack",
+            Repr::Big(_) => "skiplist",
         }
     }
 
     pub fn is_compact(&self) -> bool {
-        matches!(self.form, Form::Compact(_))
+        matches!(self.repr, Repr::Compact(_))
     }
 
     /// The score of a member.
     pub fn score(&self, member: &[u8]) -> Option<f64> {
-        match &self.form {
-            Form::Compact(compact) => compact.score(member),
-            Form::Big(big) => big.members.find(member).map(|id| big.members.score(id)),
+        match &self.repr {
+            Repr::Compact(compact) => compact.score(member),
+            Repr::Big(big) => big.members.find(member).map(|id| big.members.score(id)),
         }
     }
 
@@ -163,9 +163,9 @@ impl SortedSet {
     pub fn insert(&mut self, member: &[u8], score: f64, tuning: &Tuning) -> Option<f64> {
         assert!(!score.is_nan(), "a score is never NaN");
         self.grow_for(member, tuning);
-        let position = Position { score, member };
-        match &mut self.form {
-            Form::Compact(compact) => {
+        let position = SortKey { score, member };
+        match &mut self.repr {
+            Repr::Compact(compact) => {
                 let old = compact.score(member);
                 if old != Some(score) {
                     compact.remove(member);
@@ -173,13 +173,13 @@ impl SortedSet {
                 }
                 old
             }
-            Form::Big(big) => big.insert(&position),
+            Repr::Big(big) => big.insert(&position),
         }
     }
 
     /// Preallocates a compact set for `members` members of `bytes` bytes in total.
     pub fn reserve(&mut self, members: usize, bytes: usize) {
-        if let Form::Compact(compact) = &mut self.form {
+        if let Repr::Compact(compact) = &mut self.repr {
             compact.reserve(members, bytes);
         }
     }
@@ -187,10 +187,10 @@ impl SortedSet {
     /// Appends a member that sorts last, for loading. Returns false for a duplicate, which a
     /// compact set does not detect.
     pub fn append(&mut self, member: &[u8], score: f64, tuning: &Tuning) -> bool {
-        if let Form::Compact(compact) = &mut self.form
+        if let Repr::Compact(compact) = &mut self.repr
             && member.len() <= MEMBER_MAX
         {
-            compact.append(&Position { score, member });
+            compact.append(&SortKey { score, member });
             return true;
         }
         self.insert(member, score, tuning).is_none()
@@ -198,20 +198,20 @@ impl SortedSet {
 
     /// Removes a member and returns its score.
     pub fn remove(&mut self, member: &[u8]) -> Option<f64> {
-        match &mut self.form {
-            Form::Compact(compact) => compact.remove(member),
-            Form::Big(big) => big.remove(member),
+        match &mut self.repr {
+            Repr::Compact(compact) => compact.remove(member),
+            Repr::Big(big) => big.remove(member),
         }
     }
 
     /// Returns the zero-based rank of a member.
     pub fn rank(&self, member: &[u8]) -> Option<usize> {
-        match &self.form {
-            Form::Compact(compact) => compact.iter().position(|(found, _)| found == member),
-            Form::Big(big) => {
-                let Big { members, tree } = &**big;
+        match &self.repr {
+            Repr::Compact(compact) => compact.iter().position(|(found, _)| found == member),
+            Repr::Big(big) => {
+                let LargeSortedSet { members, tree } = &**big;
                 let score = members.score(members.find(member)?);
-                Some(tree.rank(&Position { score, member }, members))
+                Some(tree.rank(&SortKey { score, member }, members))
             }
         }
     }
@@ -219,12 +219,12 @@ impl SortedSet {
     /// Returns the rank of the first member for which `before` is false. `before` must be true for
     /// a prefix of the order and false for the rest.
     pub fn partition_point(&self, mut before: impl FnMut(&[u8], f64) -> bool) -> usize {
-        match &self.form {
-            Form::Compact(compact) => {
+        match &self.repr {
+            Repr::Compact(compact) => {
                 compact.iter().take_while(|(member, score)| before(member, *score)).count()
             }
-            Form::Big(big) => {
-                let Big { members, tree } = &**big;
+            Repr::Big(big) => {
+                let LargeSortedSet { members, tree } = &**big;
                 tree.partition_point(|Element { score, id }| before(members.bytes(*id), *score))
             }
         }
@@ -233,12 +233,12 @@ impl SortedSet {
     /// Calls `visit` with the members of ranks `first..end`, ascending.
     pub fn ascend(&self, first: usize, end: usize, mut visit: impl FnMut(&[u8], f64)) {
         let count = end.saturating_sub(first);
-        match &self.form {
-            Form::Compact(compact) => {
+        match &self.repr {
+            Repr::Compact(compact) => {
                 compact.iter().skip(first).take(count).for_each(|(m, s)| visit(m, s));
             }
-            Form::Big(big) => {
-                let Big { members, tree } = &**big;
+            Repr::Big(big) => {
+                let LargeSortedSet { members, tree } = &**big;
                 tree.ascend(first).take(count).for_each(|e| visit(members.bytes(e.id), e.score));
             }
         }
@@ -246,15 +246,15 @@ impl SortedSet {
 
     /// Iterates over ranks `first..end`, ascending, without reading the members' bytes until
     /// requested.
-    pub fn ranked(&self, first: usize, end: usize) -> impl Iterator<Item = Ranked<'_>> {
-        let (small, big) = match &self.form {
-            Form::Compact(compact) => (Some(compact.iter().skip(first)), None),
-            Form::Big(big) => (None, Some((big.tree.ascend(first), &big.members))),
+    pub fn ranked(&self, first: usize, end: usize) -> impl Iterator<Item = ScoredMember<'_>> {
+        let (small, big) = match &self.repr {
+            Repr::Compact(compact) => (Some(compact.iter().skip(first)), None),
+            Repr::Big(big) => (None, Some((big.tree.ascend(first), &big.members))),
         };
         let small = small.into_iter().flatten();
-        let small = small.map(|(member, score)| Ranked { score, name: Name::Bytes(member) });
+        let small = small.map(|(member, score)| ScoredMember { score, name: MemberRef::Bytes(member) });
         let big = big.into_iter().flat_map(|(elements, members)| {
-            elements.map(move |Element { score, id }| Ranked { score, name: Name::Id(members, id) })
+            elements.map(move |Element { score, id }| ScoredMember { score, name: MemberRef::Id(members, id) })
         });
         small.chain(big).take(end.saturating_sub(first))
     }
@@ -265,12 +265,12 @@ impl SortedSet {
         if count == 0 {
             return;
         }
-        match &self.form {
-            Form::Compact(compact) => {
+        match &self.repr {
+            Repr::Compact(compact) => {
                 compact.descend(end - 1).take(count).for_each(|(m, s)| visit(m, s));
             }
-            Form::Big(big) => {
-                let Big { members, tree } = &**big;
+            Repr::Big(big) => {
+                let LargeSortedSet { members, tree } = &**big;
                 let down = tree.descend(end - 1).take(count);
                 down.for_each(|e| visit(members.bytes(e.id), e.score));
             }
@@ -279,10 +279,10 @@ impl SortedSet {
 
     /// The member at a rank.
     pub fn select(&self, rank: usize) -> Option<(&[u8], f64)> {
-        match &self.form {
-            Form::Compact(compact) => compact.iter().nth(rank),
-            Form::Big(big) => {
-                let Big { members, tree } = &**big;
+        match &self.repr {
+            Repr::Compact(compact) => compact.iter().nth(rank),
+            Repr::Big(big) => {
+                let LargeSortedSet { members, tree } = &**big;
                 let element = tree.ascend(rank).next()?;
                 Some((members.bytes(element.id), element.score))
             }
@@ -300,9 +300,9 @@ impl SortedSet {
             removed.whole = Some(core::mem::take(self));
             return removed;
         }
-        match &mut self.form {
-            Form::Compact(compact) => compact.remove_ranks(first, end),
-            Form::Big(big) => removed.leftovers = big.remove_ranks(first, end),
+        match &mut self.repr {
+            Repr::Compact(compact) => compact.remove_ranks(first, end),
+            Repr::Big(big) => removed.leftovers = big.remove_ranks(first, end),
         }
         removed
     }
@@ -313,20 +313,20 @@ impl SortedSet {
     ///
     /// The cursor is the high half of a hash, because many clients store it in a double, which is
     /// exact only up to 2^53. Members that share this prefix are visited in the same call.
-    pub fn walk(
+    pub fn scan(
         &self,
         cursor: u64,
         count: usize,
         hasher: &KeyHasher,
         mut visit: impl FnMut(&[u8], f64),
     ) -> u64 {
-        if cursor == 0 && self.len() <= WALK_AT_ONCE {
+        if cursor == 0 && self.len() <= SCAN_AT_ONCE_MAX {
             self.ascend(0, self.len(), visit);
             return 0;
         }
-        let from = cursor << CURSOR_LEFT_OUT;
-        match &self.form {
-            Form::Compact(compact) => {
+        let from = cursor << CURSOR_OMITTED_BITS;
+        match &self.repr {
+            Repr::Compact(compact) => {
                 let mut found: Vec<_> =
                     compact.iter().map(|(m, s)| (hasher.hash(m), m, s)).collect();
                 found.retain(|(hash, ..)| *hash >= from);
@@ -334,11 +334,11 @@ impl SortedSet {
                 found.iter().for_each(|(_, member, score)| visit(member, *score));
                 0
             }
-            Form::Big(big) => {
+            Repr::Big(big) => {
                 let members = &big.members;
-                let (ids, next) = members.walk(from, count);
+                let (ids, next) = members.scan(from, count);
                 ids.iter().for_each(|id| visit(members.bytes(*id), members.score(*id)));
-                next.map_or(0, |hash| hash >> CURSOR_LEFT_OUT)
+                next.map_or(0, |hash| hash >> CURSOR_OMITTED_BITS)
             }
         }
     }
@@ -346,33 +346,33 @@ impl SortedSet {
     /// Approximate size in bytes.
     pub fn memory_bytes(&self) -> usize {
         size_of::<SortedSet>()
-            + match &self.form {
-                Form::Compact(compact) => compact.memory_bytes(),
-                Form::Big(big) => big.memory_bytes(),
+            + match &self.repr {
+                Repr::Compact(compact) => compact.memory_bytes(),
+                Repr::Big(big) => big.memory_bytes(),
             }
     }
 
     /// Estimates the number of allocations.
-    pub fn pieces(&self) -> usize {
-        match &self.form {
-            Form::Compact(_) => 1,
-            Form::Big(big) => big.pieces(),
+    pub fn allocation_count(&self) -> usize {
+        match &self.repr {
+            Repr::Compact(_) => 1,
+            Repr::Big(big) => big.allocation_count(),
         }
     }
 
     /// Converts to the large representation if `member` would not fit the compact one.
     fn grow_for(&mut self, member: &[u8], tuning: &Tuning) {
-        let Form::Compact(compact) = &self.form else { return };
+        let Repr::Compact(compact) = &self.repr else { return };
         let longest = (tuning.compact_value as usize).min(MEMBER_MAX);
         let full = compact.len() >= tuning.compact_entries as usize;
         if member.len() <= longest && (!full || compact.score(member).is_some()) {
             return;
         }
-        let mut big = Big::new(tuning.hasher.clone());
+        let mut big = LargeSortedSet::new(tuning.hasher.clone());
         for (member, score) in compact.iter() {
-            big.insert(&Position { score, member });
+            big.insert(&SortKey { score, member });
         }
-        self.form = Form::Big(big);
+        self.repr = Repr::Big(big);
     }
 }
 

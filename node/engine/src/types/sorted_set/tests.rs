@@ -56,18 +56,18 @@ fn check(set: &SortedSet, model: &Model) {
 
 proptest! {
     #[test]
-    fn equals_a_sorted_vector(
+    fn matches_sorted_vec_model(
         ops in prop::collection::vec(op(), 1..700),
         compact in prop_oneof![Just(0u32), Just(16), Just(1000)],
     ) {
         let tuning = tuning(compact);
         let mut set = SortedSet::default();
         let mut model = Model::new();
-        let mut image = (set.image(), model.clone());
+        let mut image = (set.snapshot_copy(), model.clone());
         for (nth, op) in ops.into_iter().enumerate() {
             if nth % 100 == 99 {
                 check_order(&image.0, &image.1);
-                image = (set.image(), model.clone());
+                image = (set.snapshot_copy(), model.clone());
             }
             match op {
                 Op::Insert(member, score) => {
@@ -98,17 +98,17 @@ proptest! {
 }
 
 #[test]
-fn a_walk_meets_every_member_while_the_set_grows_and_shrinks() {
+fn scan_visits_every_stable_member_during_changes() {
     let tuning = tuning(128);
     let mut set = SortedSet::default();
     let name = |n: u32| format!("member:{n}");
     for n in 0..20_000 {
         set.insert(name(n).as_bytes(), f64::from(n % 100), &tuning);
     }
-    let mut met = Vec::new();
+    let mut visited = Vec::new();
     let (mut cursor, mut step) = (0, 0);
     loop {
-        cursor = set.walk(cursor, 10, &tuning.hasher, |member, _| met.push(member.to_vec()));
+        cursor = set.scan(cursor, 10, &tuning.hasher, |member, _| visited.push(member.to_vec()));
         if cursor == 0 {
             break;
         }
@@ -118,14 +118,14 @@ fn a_walk_meets_every_member_while_the_set_grows_and_shrinks() {
         set.insert(name(100_000 + step).as_bytes(), 1.0, &tuning);
         step += 1;
     }
-    met.sort();
+    visited.sort();
     for n in 0..1000 {
-        assert!(met.binary_search(&name(n).into_bytes()).is_ok(), "{n} was never visited");
+        assert!(visited.binary_search(&name(n).into_bytes()).is_ok(), "{n} was never visited");
     }
 }
 
 #[test]
-fn the_order_of_a_walk_does_not_depend_on_the_form() {
+fn scan_order_is_independent_of_encoding() {
     let (mut small, mut big) = (SortedSet::default(), SortedSet::default());
     for n in 0..100 {
         let member = format!("{n}");
@@ -133,16 +133,16 @@ fn the_order_of_a_walk_does_not_depend_on_the_form() {
         big.insert(member.as_bytes(), 1.0, &tuning(0));
     }
     let walk = |set: &SortedSet| {
-        let mut met = Vec::new();
-        assert_eq!(set.walk(0, 10, &tuning(0).hasher, |member, _| met.push(member.to_vec())), 0);
-        met
+        let mut visited = Vec::new();
+        assert_eq!(set.scan(0, 10, &tuning(0).hasher, |member, _| visited.push(member.to_vec())), 0);
+        visited
     };
     assert_ne!(small.encoding(), big.encoding());
     assert_eq!(walk(&small), walk(&big));
 }
 
 #[test]
-fn a_set_gives_back_what_it_has_outgrown() {
+fn shrunken_set_releases_memory() {
     let tuning = tuning(16);
     let (mut one_by_one, mut at_once) = (SortedSet::default(), SortedSet::default());
     for set in [&mut one_by_one, &mut at_once] {

@@ -35,7 +35,7 @@ pub struct Element {
 
 /// A search key: a score and the member's bytes.
 #[derive(Clone, Copy, Debug)]
-pub struct Position<'a> {
+pub struct SortKey<'a> {
     /// The score, never NaN.
     pub score: f64,
     pub member: &'a [u8],
@@ -87,7 +87,7 @@ impl Leaf {
     }
 
     /// Returns the index of the first element that is not less than `position`.
-    fn place_of(&self, position: &Position<'_>, members: &Members) -> usize {
+    fn lower_bound(&self, position: &SortKey<'_>, members: &Members) -> usize {
         let below = self.scores[..self.len].partition_point(|score| *score < position.score);
         let mut at = below;
         let mut end = self.len;
@@ -160,7 +160,7 @@ impl Node {
         }
     }
 
-    fn is_thin(&self) -> bool {
+    fn is_underfull(&self) -> bool {
         match self {
             Node::Leaf(leaf) => leaf.len < LEAF_MAX / 4,
             Node::Inner(inner) => inner.children.len() < FANOUT_MAX / 4,
@@ -169,19 +169,19 @@ impl Node {
 
     /// Removes the elements of ranks `first..end`, leaving at least one. Emptied nodes are moved to
     /// `removed`.
-    fn remove_ranks(&mut self, first: usize, end: usize, gone: &mut Vec<Node>) {
+    fn remove_ranks(&mut self, first: usize, end: usize, removed: &mut Vec<Node>) {
         match self {
             Node::Leaf(leaf) => Arc::make_mut(leaf).remove_between(first, end),
-            Node::Inner(inner) => Arc::make_mut(inner).remove_ranks(first, end, gone),
+            Node::Inner(inner) => Arc::make_mut(inner).remove_ranks(first, end, removed),
         }
     }
 
     /// Inserts, and returns the right half if the node had to be split.
-    fn insert(&mut self, position: &Position<'_>, id: MemberId, members: &Members) -> Option<Node> {
+    fn insert(&mut self, position: &SortKey<'_>, id: MemberId, members: &Members) -> Option<Node> {
         match self {
             Node::Leaf(leaf) => {
                 let leaf = Arc::make_mut(leaf);
-                let at = leaf.place_of(position, members);
+                let at = leaf.lower_bound(position, members);
                 let element = Element { score: position.score, id };
                 if leaf.len < LEAF_MAX {
                     leaf.insert(at, element);
@@ -205,14 +205,14 @@ impl Node {
 
 impl Inner {
     /// The child that holds, or should hold, `position`.
-    fn child_of(&self, position: &Position<'_>, members: &Members) -> usize {
-        let behind = self
+    fn child_of(&self, position: &SortKey<'_>, members: &Members) -> usize {
+        let after = self
             .children
             .partition_point(|child| compare(&child.least, position, members) != Ordering::Greater);
-        behind.saturating_sub(1)
+        after.saturating_sub(1)
     }
 
-    fn insert(&mut self, position: &Position<'_>, id: MemberId, members: &Members) -> Option<Node> {
+    fn insert(&mut self, position: &SortKey<'_>, id: MemberId, members: &Members) -> Option<Node> {
         let at = self.child_of(position, members);
         let child = &mut self.children[at];
         let split = child.node.insert(position, id, members);
@@ -231,7 +231,7 @@ impl Inner {
         Some(Node::Inner(Arc::new(Inner { children })))
     }
 
-    fn remove_ranks(&mut self, first: usize, end: usize, gone: &mut Vec<Node>) {
+    fn remove_ranks(&mut self, first: usize, end: usize, removed: &mut Vec<Node>) {
         let (mut before, mut emptied) = (0, 0..0);
         for (at, child) in self.children.iter_mut().enumerate() {
             let place = |rank: usize| rank.clamp(before, before + child.count) - before;
@@ -240,31 +240,31 @@ impl Inner {
             if to - from == child.count {
                 emptied = if emptied.is_empty() { at..at + 1 } else { emptied.start..at + 1 };
             } else if from < to {
-                child.node.remove_ranks(from, to, gone);
+                child.node.remove_ranks(from, to, removed);
                 child.count -= to - from;
                 child.least = child.node.least();
             }
         }
         let seam = emptied.start;
-        gone.extend(self.children.drain(emptied).map(|child| child.node));
+        removed.extend(self.children.drain(emptied).map(|child| child.node));
         for at in [seam + 1, seam, seam.saturating_sub(1)] {
             if at < self.children.len() {
-                self.mend(at);
+                self.merge_if_underfull(at);
             }
         }
     }
 
     /// Merges an underfull child with a neighbor if they fit in one node.
-    fn mend(&mut self, at: usize) {
-        if !self.children[at].node.is_thin() || self.children.len() == 1 {
+    fn merge_if_underfull(&mut self, at: usize) {
+        if !self.children[at].node.is_underfull() || self.children.len() == 1 {
             return;
         }
         let left = at.saturating_sub(1);
-        let most = match self.children[left].node {
+        let max_width = match self.children[left].node {
             Node::Leaf(_) => LEAF_MAX,
             Node::Inner(_) => FANOUT_MAX,
         };
-        if self.children[left].node.width() + self.children[left + 1].node.width() > most {
+        if self.children[left].node.width() + self.children[left + 1].node.width() > max_width {
             return;
         }
         let right = self.children.remove(left + 1);
@@ -295,7 +295,7 @@ impl Tree {
     }
 
     /// Inserts an element that must not be present.
-    pub fn insert(&mut self, position: &Position<'_>, id: MemberId, members: &Members) {
+    pub fn insert(&mut self, position: &SortKey<'_>, id: MemberId, members: &Members) {
         if let Some(right) = self.root.insert(position, id, members) {
             let left = core::mem::take(&mut self.root);
             let mut children = Vec::with_capacity(FANOUT_MAX + 1);
@@ -305,21 +305,21 @@ impl Tree {
     }
 
     /// Removes an element that must be present.
-    pub fn remove(&mut self, position: &Position<'_>, members: &Members) {
+    pub fn remove(&mut self, position: &SortKey<'_>, members: &Members) {
         remove_from(&mut self.root, position, members);
-        self.lower();
+        self.collapse_root();
     }
 
     /// Removes the elements of ranks `first..end`, leaving at least one. Returns the emptied nodes.
     pub fn remove_ranks(&mut self, first: usize, end: usize) -> Vec<Node> {
-        let mut gone = Vec::new();
-        self.root.remove_ranks(first, end, &mut gone);
-        self.lower();
-        gone
+        let mut removed = Vec::new();
+        self.root.remove_ranks(first, end, &mut removed);
+        self.collapse_root();
+        removed
     }
 
     /// Replaces the root by its child while it has only one.
-    fn lower(&mut self) {
+    fn collapse_root(&mut self) {
         while let Node::Inner(inner) = &mut self.root
             && inner.children.len() == 1
         {
@@ -347,8 +347,8 @@ impl Tree {
                     return rank + at;
                 }
                 Node::Inner(inner) => {
-                    let behind = inner.children.partition_point(|child| before(&child.least));
-                    let at = behind.saturating_sub(1);
+                    let after = inner.children.partition_point(|child| before(&child.least));
+                    let at = after.saturating_sub(1);
                     rank += inner.children[..at].iter().map(|child| child.count).sum::<usize>();
                     node = &inner.children[at].node;
                 }
@@ -357,7 +357,7 @@ impl Tree {
     }
 
     /// Returns the rank of an element that is present.
-    pub fn rank(&self, position: &Position<'_>, members: &Members) -> usize {
+    pub fn rank(&self, position: &SortKey<'_>, members: &Members) -> usize {
         self.partition_point(|element| compare(element, position, members) == Ordering::Less)
     }
 
@@ -394,14 +394,14 @@ impl Tree {
 }
 
 /// Estimates the number of nodes that hold `elements` elements.
-pub fn pieces(elements: usize) -> usize {
+pub fn allocation_count(elements: usize) -> usize {
     1 + elements / (LEAF_MAX / 2)
 }
 
-fn remove_from(node: &mut Node, position: &Position<'_>, members: &Members) {
+fn remove_from(node: &mut Node, position: &SortKey<'_>, members: &Members) {
     match node {
         Node::Leaf(leaf) => {
-            let at = leaf.place_of(position, members);
+            let at = leaf.lower_bound(position, members);
             assert!(at < leaf.len, "the element to remove must be present");
             Arc::make_mut(leaf).remove(at);
         }
@@ -413,7 +413,7 @@ fn remove_from(node: &mut Node, position: &Position<'_>, members: &Members) {
             child.count -= 1;
             if child.count > 0 {
                 child.least = child.node.least();
-                inner.mend(at);
+                inner.merge_if_underfull(at);
             } else {
                 inner.children.remove(at);
             }
@@ -421,7 +421,7 @@ fn remove_from(node: &mut Node, position: &Position<'_>, members: &Members) {
     }
 }
 
-fn compare(element: &Element, position: &Position<'_>, members: &Members) -> Ordering {
+fn compare(element: &Element, position: &SortKey<'_>, members: &Members) -> Ordering {
     match element.score.partial_cmp(&position.score).expect("a score is never NaN") {
         Ordering::Equal => members.bytes(element.id).cmp(position.member),
         other => other,

@@ -11,11 +11,11 @@ use alloc::vec::Vec;
 use core::ops::RangeBounds;
 
 use super::StreamId;
-use super::turns::{Turn, Turns};
+use super::claim_order::{ClaimKey, ClaimOrder};
 use crate::types::Removed;
 
 /// The owner of a released entry.
-const NOBODY: u32 = u32::MAX;
+const NO_OWNER: u32 = u32::MAX;
 
 /// The delivery count saturates here.
 pub const DELIVERIES_MAX: u64 = i64::MAX as u64;
@@ -62,14 +62,14 @@ impl Consumer {
 }
 
 impl Removed for Consumer {
-    fn pieces(&self) -> usize {
+    fn allocation_count(&self) -> usize {
         1 + self.pending.len() / 8
     }
 }
 
 impl Removed for Group {
-    fn pieces(&self) -> usize {
-        Group::pieces(self)
+    fn allocation_count(&self) -> usize {
+        Group::allocation_count(self)
     }
 }
 
@@ -82,7 +82,7 @@ pub struct Group {
     pub entries_read: Option<i64>,
     pending: BTreeMap<StreamId, Pending>,
     released: Released,
-    turns: Turns,
+    claim_order: ClaimOrder,
     consumers: Vec<Option<Consumer>>,
     free: Vec<u32>,
     by_name: BTreeMap<Box<[u8]>, u32>,
@@ -91,7 +91,7 @@ pub struct Group {
 /// The pending entries without an owner, in release order.
 #[derive(Clone, Debug, Default)]
 struct Released {
-    places: BTreeMap<StreamId, u64>,
+    positions: BTreeMap<StreamId, u64>,
     order: BTreeMap<u64, StreamId>,
 }
 
@@ -99,15 +99,15 @@ impl Released {
     /// Moves an entry to the end of the order and returns its position.
     fn push(&mut self, id: StreamId) -> u64 {
         self.remove(id);
-        let place = self.order.last_key_value().map_or(0, |(last, _)| last + 1);
-        self.places.insert(id, place);
-        self.order.insert(place, id);
-        place
+        let position = self.order.last_key_value().map_or(0, |(last, _)| last + 1);
+        self.positions.insert(id, position);
+        self.order.insert(position, id);
+        position
     }
 
     fn remove(&mut self, id: StreamId) {
-        if let Some(place) = self.places.remove(&id) {
-            self.order.remove(&place);
+        if let Some(position) = self.positions.remove(&id) {
+            self.order.remove(&position);
         }
     }
 }
@@ -120,7 +120,7 @@ impl Group {
             entries_read,
             pending: BTreeMap::new(),
             released: Released::default(),
-            turns: Turns::default(),
+            claim_order: ClaimOrder::default(),
             consumers: Vec::new(),
             free: Vec::new(),
             by_name: BTreeMap::new(),
@@ -152,7 +152,7 @@ impl Group {
 
     /// Returns the owner of a pending entry, or `None` if it was released.
     pub fn owner(&self, pending: &Pending) -> Option<&Consumer> {
-        (pending.owner != NOBODY).then(|| self.at(pending.owner))
+        (pending.owner != NO_OWNER).then(|| self.at(pending.owner))
     }
 
     /// Iterates over the IDs of the released entries in release order.
@@ -190,7 +190,7 @@ impl Group {
         let consumer = self.consumers[slot as usize].take().expect("a named slot is in use");
         self.free.push(slot);
         for id in &consumer.pending {
-            self.leave_turn(*id);
+            self.remove_from_claim_order(*id);
             self.pending.remove(id);
         }
         Some(consumer)
@@ -198,13 +198,13 @@ impl Group {
 
     /// Estimates the number of allocations. Pending entries are in two trees whose nodes hold eight
     /// elements on average.
-    pub(super) fn pieces(&self) -> usize {
+    pub(super) fn allocation_count(&self) -> usize {
         1 + self.pending.len() / 4 + self.consumers.len()
     }
 
     /// Assigns an entry to an existing consumer, replacing any previous owner.
     pub fn deliver(&mut self, id: StreamId, consumer: &[u8], at_ms: i64, deliveries: u64) {
-        self.leave_turn(id);
+        self.remove_from_claim_order(id);
         let owner = self.by_name[consumer];
         let pending = Pending { delivered_at_ms: at_ms, deliveries, owner };
         let before = self.pending.insert(id, pending);
@@ -212,23 +212,23 @@ impl Group {
             self.disown(id, before.owner);
         }
         self.owner_mut(owner).pending.insert(id);
-        self.turns.insert(Turn::Delivered(at_ms), id);
+        self.claim_order.insert(ClaimKey::Delivered(at_ms), id);
     }
 
     /// Makes an entry pending without an owner, so that any consumer can claim it immediately.
     pub fn release(&mut self, id: StreamId, deliveries: u64) {
-        self.leave_turn(id);
-        let pending = Pending { delivered_at_ms: 0, deliveries, owner: NOBODY };
+        self.remove_from_claim_order(id);
+        let pending = Pending { delivered_at_ms: 0, deliveries, owner: NO_OWNER };
         if let Some(before) = self.pending.insert(id, pending) {
             self.disown(id, before.owner);
         }
-        let place = self.released.push(id);
-        self.turns.insert(Turn::Released(place), id);
+        let position = self.released.push(id);
+        self.claim_order.insert(ClaimKey::Released(position), id);
     }
 
     /// Removes an entry from its owner's index.
     fn disown(&mut self, id: StreamId, owner: u32) {
-        if owner == NOBODY {
+        if owner == NO_OWNER {
             self.released.remove(id);
         } else {
             self.owner_mut(owner).pending.remove(&id);
@@ -241,50 +241,50 @@ impl Group {
 
     /// Records another delivery of a pending entry to its owner.
     pub fn deliver_again(&mut self, id: StreamId, at_ms: i64) {
-        self.leave_turn(id);
+        self.remove_from_claim_order(id);
         if let Some(pending) = self.pending.get_mut(&id) {
             pending.delivered_at_ms = at_ms;
             pending.deliveries = pending.next_deliveries();
-            self.turns.insert(Turn::Delivered(at_ms), id);
+            self.claim_order.insert(ClaimKey::Delivered(at_ms), id);
         }
     }
 
     /// Removes an entry from the PEL and returns whether it was pending.
     pub fn acknowledge(&mut self, id: StreamId) -> bool {
-        self.leave_turn(id);
+        self.remove_from_claim_order(id);
         let Some(pending) = self.pending.remove(&id) else { return false };
         self.disown(id, pending.owner);
         true
     }
 
-    fn turn_of(&self, id: StreamId, pending: &Pending) -> Turn {
+    fn claim_key(&self, id: StreamId, pending: &Pending) -> ClaimKey {
         match pending.owner {
-            NOBODY => Turn::Released(self.released.places[&id]),
-            _ => Turn::Delivered(pending.delivered_at_ms),
+            NO_OWNER => ClaimKey::Released(self.released.positions[&id]),
+            _ => ClaimKey::Delivered(pending.delivered_at_ms),
         }
     }
 
     /// Removes an entry from the claim order. Must be called before it is modified or acknowledged.
     #[inline]
-    fn leave_turn(&mut self, id: StreamId) {
-        if self.turns.are_kept()
+    fn remove_from_claim_order(&mut self, id: StreamId) {
+        if self.claim_order.is_built()
             && let Some(pending) = self.pending.get(&id)
         {
-            self.turns.remove(self.turn_of(id, pending), id);
+            self.claim_order.remove(self.claim_key(id, pending), id);
         }
     }
 
     /// Takes the claim order, building it if necessary. Return it with [`Group::set_claim_order`].
-    pub(super) fn take_turns(&mut self) -> Turns {
-        if self.turns.are_kept() {
-            return core::mem::take(&mut self.turns);
+    pub(super) fn take_claim_order(&mut self) -> ClaimOrder {
+        if self.claim_order.is_built() {
+            return core::mem::take(&mut self.claim_order);
         }
-        self.pending.iter().map(|(&id, pending)| (self.turn_of(id, pending), id)).collect()
+        self.pending.iter().map(|(&id, pending)| (self.claim_key(id, pending), id)).collect()
     }
 
     /// Installs a claim order to maintain. The default value disables it until it is next needed.
-    pub(super) fn keep_turns(&mut self, turns: Turns) {
-        self.turns = turns;
+    pub(super) fn set_claim_order(&mut self, order: ClaimOrder) {
+        self.claim_order = order;
     }
 
     /// The pending entries of a range, of all consumers or of one.
@@ -307,7 +307,7 @@ impl Group {
         let slots = self.consumers.capacity() * size_of::<Option<Consumer>>();
         let by_name = self.by_name.len() * size_of::<(Box<[u8]>, u32)>();
         let released = 2 * self.released.order.len() * size_of::<(StreamId, u64)>();
-        let turns = self.turns.len() * size_of::<(Turn, StreamId)>();
-        MAP_FACTOR * (self.pending.len() * pending + by_name + released + turns) + slots + names
+        let order = self.claim_order.len() * size_of::<(ClaimKey, StreamId)>();
+        MAP_FACTOR * (self.pending.len() * pending + by_name + released + order) + slots + names
     }
 }

@@ -3,7 +3,7 @@
 use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
 
-use super::turns::Turns;
+use super::claim_order::ClaimOrder;
 use super::{Group, Stream, StreamId};
 
 /// How deleting stream entries treats references in consumer groups' pending entries lists.
@@ -56,9 +56,9 @@ impl Stream {
     }
 
     /// Discards every group's claim order, so that it is rebuilt on demand.
-    pub(super) fn forget_turns(&mut self) {
+    pub(super) fn reset_claim_orders(&mut self) {
         let groups = self.groups.0.iter_mut().flat_map(|groups| groups.values_mut());
-        groups.for_each(|group| group.keep_turns(Turns::default()));
+        groups.for_each(|group| group.set_claim_order(ClaimOrder::default()));
     }
 
     /// Adds a group. Returns false without changes if the name is taken.
@@ -87,7 +87,7 @@ impl Stream {
     }
 
     /// Removes an entry from every group's PEL. Returns whether it was pending in any.
-    pub fn release(&mut self, id: StreamId) -> bool {
+    pub fn acknowledge_in_all_groups(&mut self, id: StreamId) -> bool {
         let groups = self.groups.0.iter_mut().flat_map(|groups| groups.values_mut());
         groups.map(|group| group.acknowledge(id)).filter(|&ended| ended).count() > 0
     }

@@ -67,7 +67,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn neighbours_carry_over() {
+    fn next_and_previous_carry_into_ms() {
         let table = [
             (StreamId::MIN, Some(StreamId::new(0, 1)), None),
             (StreamId::new(5, 7), Some(StreamId::new(5, 8)), Some(StreamId::new(5, 6))),

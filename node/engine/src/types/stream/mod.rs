@@ -25,9 +25,9 @@ mod node;
 mod producers;
 mod progress;
 mod trim;
-mod turns;
+mod claim_order;
 mod varint;
-mod walk;
+mod iter;
 
 #[cfg(test)]
 mod tests;
@@ -39,7 +39,7 @@ pub use node::{Entry, Pairs};
 pub(crate) use node::{Node, listpack_elements};
 pub use producers::Producers;
 pub use trim::{RemovedEntries, Threshold, Trim};
-pub use walk::{Backwards, Forwards};
+pub use iter::{Backwards, Forwards};
 
 use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
@@ -140,9 +140,9 @@ impl Stream {
     }
 
     /// Estimates the number of allocations.
-    pub fn pieces(&self) -> usize {
-        let producers = self.producers.as_ref().map_or(0, |all| all.pieces());
-        let groups = self.groups().map(|(_, group)| group.pieces()).sum::<usize>();
+    pub fn allocation_count(&self) -> usize {
+        let producers = self.producers.as_ref().map_or(0, |all| all.allocation_count());
+        let groups = self.groups().map(|(_, group)| group.allocation_count()).sum::<usize>();
         self.nodes.len() + groups + producers
     }
 
@@ -163,7 +163,7 @@ impl Stream {
         assert!(self.last_entry_id().is_none_or(|last| last <= id), "the last ID must not precede the last entry");
         if id < self.last_id {
             // IDs of deleted entries can now be reused.
-            self.forget_turns();
+            self.reset_claim_orders();
         }
         self.last_id = id;
     }
@@ -236,7 +236,7 @@ impl Stream {
     }
 
     /// Iterates over the nodes after the one with this master ID, or over all nodes.
-    pub(crate) fn nodes_behind(
+    pub(crate) fn nodes_after(
         &self,
         master: Option<StreamId>,
     ) -> impl Iterator<Item = (StreamId, &Node)> {
@@ -266,7 +266,7 @@ impl Stream {
         self.len += node.live();
         self.node_bytes += node.heap_bytes();
         self.nodes.insert(master, node);
-        self.find_first_if(is_first);
+        self.refresh_first_id(is_first);
         self.last_id = self.last_entry_id().unwrap_or(StreamId::MIN);
         true
     }
@@ -304,7 +304,7 @@ impl Stream {
             return false;
         }
         self.max_deleted_id = self.max_deleted_id.max(id);
-        self.find_first_if(id == self.first_id);
+        self.refresh_first_id(id == self.first_id);
         true
     }
 
@@ -322,8 +322,8 @@ impl Stream {
     }
 
     /// Recomputes `first_id` if the first entry may have been removed.
-    fn find_first_if(&mut self, gone: bool) {
-        if gone || self.len == 0 {
+    fn refresh_first_id(&mut self, first_removed: bool) {
+        if first_removed || self.len == 0 {
             let first = self.range(StreamId::MIN, StreamId::MAX).next();
             self.first_id = first.map_or(StreamId::MIN, |entry| entry.id);
         }

@@ -20,7 +20,7 @@
 use alloc::vec::Vec;
 
 use super::StreamId;
-use super::varint::{self, fold, unfold};
+use super::varint::{self, zigzag, unzigzag};
 use crate::types::packed::element::{first, size_of_first};
 use crate::types::packed::{Element, Encoded, trailer_len};
 
@@ -125,7 +125,7 @@ impl Node {
         // Reserve one byte for the size. `close_entry` widens it for a long entry.
         self.bytes.extend_from_slice(&[0, flags]);
         varint::push(ms, &mut self.bytes);
-        varint::push(fold(seq), &mut self.bytes);
+        varint::push(zigzag(seq), &mut self.bytes);
         self.listpack += listpack_integer(flags.into())
             + listpack_integer(ms as i64)
             + listpack_integer(seq)
@@ -162,7 +162,7 @@ impl Node {
         let (count, mut at) = varint::read(&self.bytes, 0);
         count == fields.len() as u64
             && fields.map(Encoded::new).all(|field| {
-                let same = field.begins(&self.bytes[at..]);
+                let same = field.is_prefix_of(&self.bytes[at..]);
                 at += field.len();
                 same
             })
@@ -178,7 +178,7 @@ impl Node {
         let (seq, at_pairs) = varint::read(&self.bytes, at_seq);
         let id = StreamId {
             ms: master.ms.wrapping_add(ms),
-            seq: master.seq.wrapping_add(unfold(seq) as u64),
+            seq: master.seq.wrapping_add(unzigzag(seq) as u64),
         };
         let next = end + (body - at);
         let rest = &self.bytes[at_pairs..end];

@@ -15,7 +15,7 @@ const DURATION_S: u64 = 100;
 /// Default number of names retained per producer.
 const NAMES_MAX: usize = 100;
 /// Maximum number of idle producers removed per append.
-const FORGOTTEN_MAX: usize = 2;
+const IDLE_REMOVALS_MAX: usize = 2;
 
 /// The idempotent producers of a stream.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -80,7 +80,7 @@ impl Producers {
 
     /// Records the ID of an entry that `producer` added under `name`.
     pub fn remember(&mut self, producer: &[u8], name: &[u8], id: StreamId, now_ms: u64) {
-        self.forget_silent(now_ms);
+        self.remove_idle_producers(now_ms);
         self.added = self.added.wrapping_add(1);
         self.insert(producer, name, id);
         let recent = self.by_name.get_mut(producer).expect("the producer was just inserted");
@@ -129,8 +129,8 @@ impl Producers {
     }
 
     /// Removes a few producers whose names have all expired.
-    fn forget_silent(&mut self, now_ms: u64) {
-        for _ in 0..FORGOTTEN_MAX {
+    fn remove_idle_producers(&mut self, now_ms: u64) {
+        for _ in 0..IDLE_REMOVALS_MAX {
             match self.newest.first() {
                 Some((id, _)) if !self.is_fresh(*id, now_ms) => {}
                 _ => return,
@@ -175,7 +175,7 @@ impl Producers {
     }
 
     /// Estimates the number of allocations.
-    pub(super) fn pieces(&self) -> usize {
+    pub(super) fn allocation_count(&self) -> usize {
         1 + self.by_name.values().map(|producer| 2 + 2 * producer.order.len()).sum::<usize>()
     }
 }
@@ -191,7 +191,7 @@ mod tests {
     }
 
     #[test]
-    fn names_are_remembered_for_a_time_and_up_to_a_number() {
+    fn names_are_limited_by_age_and_count() {
         let mut producers = Producers::default();
         producers.configure(10, 2);
         producers.remember(b"p", b"a", id(1000), 1000);
@@ -210,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn those_who_are_silent_are_forgotten() {
+    fn idle_producers_are_removed() {
         let mut producers = Producers::default();
         for number in 0..50_u64 {
             let ms = 1000 + number;
@@ -224,7 +224,7 @@ mod tests {
     }
 
     #[test]
-    fn an_entry_that_is_too_old_leaves_nothing() {
+    fn already_expired_entry_is_not_retained() {
         let mut producers = Producers::default();
         producers.remember(b"p", b"a", id(1), 10_000_000);
         assert_eq!((producers.iter().len(), producers.newest.len()), (0, 0));

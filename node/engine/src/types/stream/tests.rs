@@ -149,7 +149,7 @@ fn apply(step: &Step, stream: &mut Stream, model: &mut Model, limits: StreamLimi
 
 proptest! {
     #[test]
-    fn a_stream_holds_what_a_list_would(
+    fn matches_map_model(
         steps in steps(),
         bytes in prop_oneof![Just(0_u64), 1..2000_u64],
         entries in prop_oneof![Just(0_u64), 1..12_u64],
@@ -172,7 +172,7 @@ fn filled(count: u64, limits: StreamLimits) -> Stream {
 }
 
 #[test]
-fn nodes_end_at_either_limit() {
+fn node_is_full_at_either_limit() {
     assert_eq!(filled(25, limits(0, 10)).node_count(), 3);
     assert_eq!(filled(25, limits(0, 0)).node_count(), 1);
     assert_eq!(filled(25, limits(1, 0)).node_count(), 25);
@@ -183,7 +183,7 @@ fn nodes_end_at_either_limit() {
 }
 
 #[test]
-fn a_node_without_entries_goes_away() {
+fn empty_node_is_removed() {
     let mut stream = filled(20, limits(0, 10));
     (1..=10).for_each(|ms| assert!(stream.remove(StreamId::new(ms, 0))));
     assert_eq!((stream.node_count(), stream.len()), (1, 10));
@@ -207,7 +207,7 @@ fn approximate_trimming_removes_whole_nodes() {
 }
 
 #[test]
-fn what_groups_need_stays_if_it_has_to_be_acknowledged() {
+fn acked_trimming_keeps_referenced_entries() {
     let mut stream = filled(20, limits(0, 5));
     stream.add_group(b"g", Group::new(StreamId::new(12, 0), None));
     let group = stream.group_mut(b"g").expect("just added");
@@ -259,7 +259,7 @@ fn pending_entries_follow_their_owner() {
 }
 
 #[test]
-fn the_lag_of_a_group_is_known_where_nothing_was_deleted() {
+fn lag_is_known_unless_entries_were_deleted() {
     let mut stream = filled(5, limits(0, 0));
     let at = |ms| Group::new(StreamId::new(ms, 0), None);
     let lags = |stream: &Stream| (0..7).map(|ms| stream.lag_of(&at(ms))).collect::<Vec<_>>();
@@ -274,7 +274,7 @@ fn the_lag_of_a_group_is_known_where_nothing_was_deleted() {
 }
 
 #[test]
-fn a_node_takes_less_than_a_listpack() {
+fn node_is_smaller_than_listpack() {
     for (entry, most) in [
         (fields(&["field", "value"]), 0.8),
         (fields(&["temperature", "21", "humidity", "70", "name", "a sensor"]), 0.8),

@@ -52,7 +52,7 @@ impl RemovedEntries {
 }
 
 impl Removed for RemovedEntries {
-    fn pieces(&self) -> usize {
+    fn allocation_count(&self) -> usize {
         self.nodes.len()
     }
 }
@@ -67,34 +67,34 @@ impl Stream {
             }
             _ => self.trim_oldest(trim, &mut removed),
         };
-        self.find_first_if(removed.len > 0);
+        self.refresh_first_id(removed.len > 0);
         removed
     }
 
     fn trim_oldest(&mut self, trim: Trim, removed: &mut RemovedEntries) -> u64 {
-        let mut gone = 0;
+        let mut trimmed = 0;
         while let Some((&master, node)) = self.nodes.first_key_value() {
             let entries = node.live();
-            let enough = matches!(trim.threshold, Threshold::Length(most) if self.len <= most);
-            if enough || trim.limit > 0 && gone + entries > trim.limit {
+            let enough = matches!(trim.threshold, Threshold::Length(max_len) if self.len <= max_len);
+            if enough || trim.limit > 0 && trimmed + entries > trim.limit {
                 break;
             }
             let whole = match trim.threshold {
-                Threshold::Length(most) => self.len - entries >= most,
+                Threshold::Length(max_len) => self.len - entries >= max_len,
                 Threshold::Id(id) => node.last_id(master) < id,
             };
             if !whole {
                 if !trim.approximate {
-                    gone += self.trim_within(master, trim, &mut removed.ids);
+                    trimmed += self.trim_within(master, trim, &mut removed.ids);
                 }
                 break;
             }
             self.release_node(master, trim.references, &mut removed.ids);
             removed.nodes.push(self.take_node(master));
             self.len -= entries;
-            gone += entries;
+            trimmed += entries;
         }
-        gone
+        trimmed
     }
 
     fn take_node(&mut self, master: StreamId) -> Node {
@@ -117,13 +117,13 @@ impl Stream {
         let first = released.len();
         released.extend(self.range(master, last).map(|entry| entry.id));
         released[first..].iter().for_each(|id| {
-            self.release(*id);
+            self.acknowledge_in_all_groups(*id);
         });
     }
 
     /// Removes entries one by one from the node that straddles the threshold.
     fn trim_within(&mut self, master: StreamId, trim: Trim, released: &mut Vec<StreamId>) -> u64 {
-        let mut gone = 0;
+        let mut trimmed = 0;
         let node = self.nodes.get_mut(&master).expect("the node exists");
         let mut at = node.front();
         let first = released.len();
@@ -131,7 +131,7 @@ impl Stream {
             let (entry, next) = node.read(master, at);
             let (id, deleted) = (entry.id, entry.is_deleted());
             let stays = match trim.threshold {
-                Threshold::Length(most) => self.len <= most,
+                Threshold::Length(max_len) => self.len <= max_len,
                 Threshold::Id(bound) => id >= bound && !deleted,
             };
             if stays {
@@ -140,7 +140,7 @@ impl Stream {
             if !deleted {
                 node.delete(at);
                 self.len -= 1;
-                gone += 1;
+                trimmed += 1;
                 if trim.references == References::Delete {
                     released.push(id);
                 }
@@ -148,14 +148,14 @@ impl Stream {
             at = next;
         }
         released[first..].iter().for_each(|id| {
-            self.release(*id);
+            self.acknowledge_in_all_groups(*id);
         });
-        gone
+        trimmed
     }
 
     /// Removes only entries that all groups have acknowledged, and skips the others.
     fn trim_acknowledged(&mut self, trim: Trim, removed: &mut Vec<StreamId>) -> u64 {
-        let mut gone = 0;
+        let mut trimmed = 0;
         let mut from = Some(StreamId::MIN);
         while let Some(start) = from
             && let Some((&master, node)) = self.nodes.range(start..).next()
@@ -165,36 +165,36 @@ impl Stream {
             let free = |id: &StreamId| !self.is_referenced(*id);
             let whole = within.len() as u64 == node.live() && within.iter().all(free);
             let ids: Vec<_> = within.into_iter().filter(free).collect();
-            let most = if trim.approximate { ids.len() as u64 } else { node.live() };
-            let too_many = trim.limit > 0 && gone + most > trim.limit;
+            let max_len = if trim.approximate { ids.len() as u64 } else { node.live() };
+            let too_many = trim.limit > 0 && trimmed + max_len > trim.limit;
             if too_many || trim.approximate && !whole {
                 break;
             }
             let mut reached = false;
             for id in ids {
-                reached = matches!(trim.threshold, Threshold::Length(most) if self.len <= most);
+                reached = matches!(trim.threshold, Threshold::Length(max_len) if self.len <= max_len);
                 if reached {
                     break;
                 }
                 self.erase(id);
                 removed.push(id);
-                gone += 1;
+                trimmed += 1;
             }
             let beyond = matches!(trim.threshold, Threshold::Id(bound) if last >= bound);
-            let done = matches!(trim.threshold, Threshold::Length(most) if self.len <= most);
+            let done = matches!(trim.threshold, Threshold::Length(max_len) if self.len <= max_len);
             if reached || beyond || done {
                 break;
             }
             from = last.next();
         }
-        gone
+        trimmed
     }
 
     /// Returns the IDs in a node that the threshold would remove, ignoring references.
     fn surplus_of(&self, master: StreamId, last: StreamId, trim: Trim) -> Vec<StreamId> {
-        let most = match trim.threshold {
+        let max_len = match trim.threshold {
             // Only whole nodes are removed, so a node that straddles the threshold stays.
-            Threshold::Length(most) if trim.approximate => self.len.saturating_sub(most),
+            Threshold::Length(max_len) if trim.approximate => self.len.saturating_sub(max_len),
             _ => u64::MAX,
         };
         let ids = self.range(master, last).map(|entry| entry.id);
@@ -202,6 +202,6 @@ impl Stream {
             Threshold::Length(_) => true,
             Threshold::Id(bound) => *id < bound,
         });
-        below.take(usize::try_from(most).unwrap_or(usize::MAX)).collect()
+        below.take(usize::try_from(max_len).unwrap_or(usize::MAX)).collect()
     }
 }

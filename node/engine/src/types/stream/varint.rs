@@ -61,12 +61,12 @@ pub(super) fn read_backwards(bytes: &[u8], mut at: usize) -> (u64, usize) {
 
 /// Zigzag-encodes a signed delta, so that small magnitudes yield small numbers.
 #[inline]
-pub(super) const fn fold(difference: i64) -> u64 {
+pub(super) const fn zigzag(difference: i64) -> u64 {
     (difference << 1 ^ difference >> 63) as u64
 }
 
 #[inline]
-pub(super) const fn unfold(folded: u64) -> i64 {
+pub(super) const fn unzigzag(folded: u64) -> i64 {
     (folded >> 1) as i64 ^ -((folded & 1) as i64)
 }
 
@@ -75,7 +75,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn numbers_come_back_from_either_end() {
+    fn varints_round_trip_in_both_directions() {
         for value in [0, 1, 127, 128, 16_383, 16_384, 1 << 35, u64::MAX >> 1, u64::MAX] {
             let mut bytes = alloc::vec![7];
             push(value, &mut bytes);
@@ -86,10 +86,10 @@ mod tests {
     }
 
     #[test]
-    fn differences_of_either_sign_come_back() {
+    fn zigzag_round_trips() {
         for difference in [0, -1, 1, -64, 63, i64::MIN, i64::MAX] {
-            assert_eq!(unfold(fold(difference)), difference);
+            assert_eq!(unzigzag(zigzag(difference)), difference);
         }
-        assert!(fold(-3) < 8, "a small difference is a small number");
+        assert!(zigzag(-3) < 8, "a small difference is a small number");
     }
 }

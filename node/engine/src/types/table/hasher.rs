@@ -49,7 +49,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_key_hashes_the_same_in_a_request_and_in_a_record() {
+    fn key_and_record_hashes_agree() {
         let hasher = Hasher::new([7; 16]);
         for len in [0, 1, 6, 7, 8, 9, 15, 61, 62, 63, 64, 65, 4095, 4096] {
             let text = alloc::vec![b'k'; len];

@@ -75,7 +75,7 @@ impl Index {
     }
 
     /// Releases memory after removals, one part at a time.
-    pub fn give_back(&mut self, rehash: impl Fn(u32) -> u64) {
+    pub fn shrink(&mut self, rehash: impl Fn(u32) -> u64) {
         if self.len >= self.parts.len() * (PART_LOAD / 4) {
             return;
         }
@@ -102,7 +102,7 @@ impl Index {
         prefetch(self.parts.as_ptr().wrapping_add(self.part_of(hash)));
     }
 
-    pub fn pieces(&self) -> usize {
+    pub fn allocation_count(&self) -> usize {
         self.parts.len()
     }
 
@@ -165,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_moved_where_room_was_made() {
+    fn reserve_prevents_rehashing() {
         for count in [1, 100, 3000, 10_000, 200_000] {
             let mut index = Index::default();
             index.reserve(count as usize);
@@ -178,7 +178,7 @@ mod tests {
     }
 
     #[test]
-    fn no_insertion_and_no_removal_moves_more_than_a_part() {
+    fn each_operation_rehashes_a_bounded_number_of_entries() {
         const COUNT: u32 = 300_000;
         // Count a move whenever an entry is rehashed.
         let moved = Cell::new(0);
@@ -198,7 +198,7 @@ mod tests {
         for at in (0..COUNT).rev() {
             moved.set(0);
             index.remove(hash_of(at), at);
-            index.give_back(rehash);
+            index.shrink(rehash);
             assert!(moved.get() <= 4 * PART_LOAD, "{} moved after number {at}", moved.get());
         }
         assert!(index.heap_bytes() < 64 * PART_LOAD, "memory is released");

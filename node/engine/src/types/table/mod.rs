@@ -19,8 +19,8 @@ mod search;
 
 use self::hasher::Hasher;
 use self::index::Index;
-pub(crate) use self::search::Search;
-use super::packed::{Element, Encoded, element, words};
+pub(crate) use self::search::LookupPrefetch;
+use super::packed::{Element, Encoded, element, decode_entry};
 use super::records::Records;
 
 /// Entries of `WIDTH` elements each; the first element of an entry is its key.
@@ -40,7 +40,7 @@ impl<const WIDTH: usize> Table<WIDTH> {
 
     /// Returns a copy for a snapshot that shares the records and has no index, so it supports only
     /// access by entry number.
-    pub fn image(&self) -> Self {
+    pub fn snapshot_copy(&self) -> Self {
         let (hasher, index, records) = (self.hasher, Index::default(), self.records.clone());
         Table { hasher, index, records }
     }
@@ -56,8 +56,8 @@ impl<const WIDTH: usize> Table<WIDTH> {
     }
 
     /// Estimates the number of allocations, counting very long entries as several.
-    pub fn pieces(&self) -> usize {
-        self.index.pieces() + self.records.pieces()
+    pub fn allocation_count(&self) -> usize {
+        self.index.allocation_count() + self.records.allocation_count()
     }
 
     /// The number of the entry with this key.
@@ -71,14 +71,14 @@ impl<const WIDTH: usize> Table<WIDTH> {
     #[inline]
     pub fn locate(&self, key: &Encoded<'_>) -> Result<usize, u64> {
         let hash = self.hasher.of_key(key);
-        let same = |&at: &u32| key.begins(self.records.get(at as usize));
+        let same = |&at: &u32| key.is_prefix_of(self.records.get(at as usize));
         self.index.find(hash, same).map(|at| at as usize).ok_or(hash)
     }
 
     /// The elements of an entry.
     #[inline]
     pub fn get(&self, at: usize) -> [Element<'_>; WIDTH] {
-        words(self.records.get(at))
+        decode_entry(self.records.get(at))
     }
 
     /// Appends an entry. Its key must not exist.
@@ -124,17 +124,17 @@ impl<const WIDTH: usize> Table<WIDTH> {
         }
         self.records.swap_remove(at);
         let (hasher, records) = (self.hasher, &self.records);
-        self.index.give_back(|at| hasher.of_record(records.get(at as usize)));
+        self.index.shrink(|at| hasher.of_record(records.get(at as usize)));
     }
 
     /// Starts prefetching a lookup of `key`.
     #[inline]
-    pub fn begin_search(&self, key: &Encoded<'_>) -> Search<'_> {
-        Search::begin(self, key)
+    pub fn begin_search(&self, key: &Encoded<'_>) -> LookupPrefetch<'_> {
+        LookupPrefetch::begin(self, key)
     }
 
     /// All entries in order.
     pub fn iter(&self) -> impl Iterator<Item = [Element<'_>; WIDTH]> {
-        self.records.iter().map(words)
+        self.records.iter().map(decode_entry)
     }
 }

@@ -7,7 +7,7 @@ use crate::types::records::Records;
 
 /// A lookup that is being prefetched.
 #[derive(Debug)]
-pub(crate) struct Search<'t> {
+pub(crate) struct LookupPrefetch<'t> {
     index: &'t Index,
     records: &'t Records,
     hash: u64,
@@ -15,23 +15,23 @@ pub(crate) struct Search<'t> {
     at: usize,
 }
 
-impl<'t> Search<'t> {
+impl<'t> LookupPrefetch<'t> {
     /// Prefetches the index part. The table header should already be cached.
     #[inline]
     pub(super) fn begin<const WIDTH: usize>(
         table: &'t Table<WIDTH>,
         key: &Encoded<'_>,
-    ) -> Search<'t> {
+    ) -> LookupPrefetch<'t> {
         let Table { hasher, index, records } = table;
         let hash = hasher.of_key(key);
         index.prefetch_part(hash);
         records.prefetch();
-        Search { index, records, hash, at: records.len() }
+        LookupPrefetch { index, records, hash, at: records.len() }
     }
 
     /// Probes the index and prefetches the record's segment pointer.
     #[inline]
-    pub fn find_number(&mut self) {
+    pub fn probe_index(&mut self) {
         if let Some(at) = self.index.find(self.hash, |_| true) {
             self.at = at as usize;
         }

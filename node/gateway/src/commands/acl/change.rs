@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 use std::rc::Rc;
 
-use quoris_config::Holder;
-use quoris_engine::access::{Wording, has_blanks};
+use quoris_config::PrincipalKind;
+use quoris_engine::acl::{RuleFormat, has_whitespace};
 use quoris_engine::spec::string;
 use quoris_engine::{Args, CommandError, Result};
 use quoris_resp::Writer;
@@ -12,11 +12,11 @@ use quoris_resp::Writer;
 use super::sub;
 use crate::gateway::Gateway;
 use crate::registry::{NodeCommand, NodeCx, Outcome};
-use crate::replies;
-use crate::users::{DEFAULT, Edit, Roster, User, Wrong, change, read_file};
+use crate::node_error;
+use crate::users::{DEFAULT, Edit, AclTable, User, RuleError, change, read_file};
 
 const PER_USER: &str = "O(N). Where N is the number of configured users.";
-pub(super) const EVERYWHERE: &str =
+pub(super) const CLUSTER_WIDE_NOTE: &str =
     "Applies to all nodes of the cluster and is persisted. Not allowed in a transaction.";
 
 /// ACL SETUSER username [rule …]
@@ -27,7 +27,7 @@ pub(super) const SETUSER: NodeCommand = NodeCommand::new(
         &[string("username"), string("rule").optional().multiple()],
     )
     .complexity("O(N). Where N is the number of rules provided.")
-    .differs(EVERYWHERE),
+    .differs(CLUSTER_WIDE_NOTE),
     setuser,
 );
 
@@ -35,7 +35,7 @@ pub(super) const SETUSER: NodeCommand = NodeCommand::new(
 pub(super) const DELUSER: NodeCommand = NodeCommand::new(
     sub("deluser", "Removes users.", &[string("username").multiple()])
         .complexity("O(1) amortized time considering the typical user.")
-        .differs(EVERYWHERE),
+        .differs(CLUSTER_WIDE_NOTE),
     deluser,
 );
 
@@ -58,7 +58,7 @@ pub(super) const SAVE: NodeCommand = NodeCommand::new(
 
 const BAD_NAME: CommandError =
     CommandError::fixed("ERR Usernames can't contain spaces or null characters");
-const DEFAULT_STAYS: CommandError = CommandError::fixed("ERR The 'default' user cannot be removed");
+const DEFAULT_USER_REQUIRED: CommandError = CommandError::fixed("ERR The 'default' user cannot be removed");
 const NOT_SAVED: CommandError = CommandError::fixed(
     "ERR There was an error trying to save the ACLs. Please check the server logs for more \
      information",
@@ -66,82 +66,82 @@ const NOT_SAVED: CommandError = CommandError::fixed(
 
 fn setuser(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result<Outcome> {
     let name = args[2].to_vec();
-    if has_blanks(&name) {
+    if has_whitespace(&name) {
         return Err(BAD_NAME);
     }
     let rules: Vec<Vec<u8>> = args.from(3).map(<[u8]>::to_vec).collect();
     let edit = move |gateway: &Gateway| {
-        let (known, terms) = (gateway.users.get(&name), gateway.terms());
-        let user = known.map_or_else(|| User::new(&name, terms), |user| User::clone(&user));
-        let explained = |wrong: Wrong| refusal(Holder::User, &wrong);
-        let user = user.with(rules.iter().map(Vec::as_slice), terms).map_err(explained)?;
+        let (existing, context) = (gateway.users.get(&name), gateway.rule_context());
+        let user = existing.map_or_else(|| User::new(&name, context), |user| User::clone(&user));
+        let explained = |error: RuleError| rule_error(PrincipalKind::User, &error);
+        let user = user.with(rules.iter().map(Vec::as_slice), context).map_err(explained)?;
         // Also replicate the user's roles, which may only exist in this node's file.
-        let held = user.roles_among(&gateway.users.roster().roles).map_err(explained)?;
-        Ok(Edit { set: Roster::of(Some(user), held), ..Edit::default() })
+        let held = user.roles_among(&gateway.users.acl_table().roles).map_err(explained)?;
+        Ok(Edit { set: AclTable::of(Some(user), held), ..Edit::default() })
     };
     // Validate first, so that an invalid rule fails without a proposal.
     edit(cx.gateway)?;
-    Ok(agree(cx, edit, |_, reply| reply.ok()))
+    Ok(commit_edit(cx, edit, |_, reply| reply.ok()))
 }
 
 fn deluser(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result<Outcome> {
     if args.from(2).any(|name| name == DEFAULT) {
-        return Err(DEFAULT_STAYS);
+        return Err(DEFAULT_USER_REQUIRED);
     }
-    Ok(remove(cx, Holder::User, &args))
+    Ok(remove(cx, PrincipalKind::User, &args))
 }
 
 /// Removes the named users or roles. Removes nothing if one of the roles is still assigned.
-pub(super) fn remove(cx: &NodeCx<'_>, holder: Holder, args: &Args<'_>) -> Outcome {
+pub(super) fn remove(cx: &NodeCx<'_>, holder: PrincipalKind, args: &Args<'_>) -> Outcome {
     let names: BTreeSet<Vec<u8>> = args.from(2).map(<[u8]>::to_vec).collect();
     let edit = move |gateway: &Gateway| {
-        let roster = gateway.users.roster();
-        let known = names.iter().filter(|name| roster.has((holder, name)));
+        let roster = gateway.users.acl_table();
+        let existing = names.iter().filter(|name| roster.has((holder, name)));
         let is_needed =
-            |name: &&Vec<u8>| holder == Holder::Role && !roster.users_with(name).is_empty();
-        if let Some(role) = known.clone().find(is_needed) {
+            |name: &&Vec<u8>| holder == PrincipalKind::Role && !roster.users_with(name).is_empty();
+        if let Some(role) = existing.clone().find(is_needed) {
             return Err(CommandError::text(format!(
                 "ERR Role '{}' is assigned to one or more users. Remove it from them first.",
                 role.escape_ascii()
             )));
         }
-        Ok(Edit { removed: known.map(|name| (holder, name.clone())).collect(), ..Edit::default() })
+        Ok(Edit { removed: existing.map(|name| (holder, name.clone())).collect(), ..Edit::default() })
     };
-    agree(cx, edit, |edit, reply| reply.count(edit.removed.len()))
+    commit_edit(cx, edit, |edit, reply| reply.count(edit.removed.len()))
 }
 
-pub(super) fn refusal(holder: Holder, wrong: &Wrong) -> CommandError {
-    CommandError::text(format!("ERR {}", wrong.explain(holder)))
+pub(super) fn rule_error(holder: PrincipalKind, error: &RuleError) -> CommandError {
+    CommandError::text(format!("ERR {}", error.explain(holder)))
 }
 
 fn load(cx: &mut NodeCx<'_>, _: Args<'_>, _: &mut Writer<'_>) -> Result<Outcome> {
     let path = cx.gateway.config.borrow().aclfile().map(ToOwned::to_owned);
-    let path = path.ok_or(replies::NO_ACL_FILE)?;
-    let read = read_file(&path, cx.gateway.terms());
-    let file = read.map_err(|problems| CommandError::text(format!("ERR {problems}")))?;
+    let path = path.ok_or(node_error::NO_ACL_FILE)?;
+    let read = read_file(&path, cx.gateway.rule_context());
+    let file = read.map_err(|errors| CommandError::text(format!("ERR {errors}")))?;
     let edit = move |gateway: &Gateway| {
         let mut set = file.clone();
         if !set.users.contains_key(DEFAULT) {
             // Keep the current default user and its roles.
-            let roles = gateway.users.default().roles_among(&gateway.users.roster().roles);
+            let roles = gateway.users.default().roles_among(&gateway.users.acl_table().roles);
             for role in roles.unwrap_or_default() {
                 set.roles.entry(role.name.clone()).or_insert(role);
             }
         }
-        let roster = gateway.users.roster();
-        let names = roster.describe(Wording::Exact).map(|(name, _)| name);
-        let others = names.filter(|name| *name != (Holder::User, DEFAULT) && !set.has(*name));
+        let roster = gateway.users.acl_table();
+        let names = roster.describe(RuleFormat::Exact).map(|(name, _)| name);
+        let others = names.filter(|name| *name != (PrincipalKind::User, DEFAULT) && !set.has(*name));
         Ok(Edit { removed: others.map(|(holder, name)| (holder, name.to_vec())).collect(), set })
     };
-    Ok(agree(cx, edit, |_, reply| reply.ok()))
+    Ok(commit_edit(cx, edit, |_, reply| reply.ok()))
 }
 
 fn save(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
     let config = cx.gateway.config.borrow();
     if config.aclfile().is_none() {
-        return Err(replies::NO_ACL_FILE);
+        return Err(node_error::NO_ACL_FILE);
     }
-    let mut text = cx.gateway.users.roster().lines(Wording::Exact).join(&b'\n');
+    let mut text = cx.gateway.users.acl_table().lines(RuleFormat::Exact).join(&b'\n');
     text.push(b'\n');
     config.write_aclfile(&text).map_err(|error| {
         tracing::warn!(%error, "ACL SAVE failed");
@@ -152,13 +152,13 @@ fn save(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outc
 }
 
 /// Commits an edit through the topology group and then replies.
-pub(super) fn agree(
+pub(super) fn commit_edit(
     cx: &NodeCx<'_>,
     edit: impl Fn(&Gateway) -> Result<Edit> + 'static,
     answer: impl FnOnce(&Edit, &mut Writer<'_>) + 'static,
 ) -> Outcome {
     let (gateway, session) = (Rc::clone(cx.gateway), Rc::clone(cx.session));
-    Outcome::Later(Box::pin(async move {
+    Outcome::Async(Box::pin(async move {
         let edit = change(&gateway, edit).await?;
         gateway.reply(&session, |reply| answer(&edit, reply));
         Ok(())

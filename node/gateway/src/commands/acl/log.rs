@@ -19,7 +19,7 @@ pub(super) const LOG: NodeCommand = NodeCommand::new(
     log,
 );
 
-const SHOWN: i64 = 10;
+const DEFAULT_COUNT: i64 = 10;
 
 fn log(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
     let count = match args.try_get(2) {
@@ -30,7 +30,7 @@ fn log(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Ou
             return Ok(Outcome::Done);
         }
         Some(word) => parse_i64(word).ok_or(error::NOT_INTEGER)?,
-        None => SHOWN,
+        None => DEFAULT_COUNT,
     };
     let records = cx.gateway.users.log.latest(usize::try_from(count).unwrap_or(0));
     let now_ms = cx.gateway.clock.unix_ms();

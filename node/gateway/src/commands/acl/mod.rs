@@ -13,12 +13,12 @@ use quoris_resp::{Writer, parse_i64};
 
 use super::help;
 use crate::registry::{NodeCommand, NodeCx, Outcome};
-use crate::{replies, subcommands};
+use crate::{node_error, subcommands};
 
 pub(super) const COMMANDS: &[NodeCommand] = &[ACL];
 
-const OPEN: Flags = Flags::NOSCRIPT.or(Flags::LOADING).or(Flags::STALE);
-const ADMIN: Flags = OPEN.or(Flags::ADMIN);
+const BASE_FLAGS: Flags = Flags::NOSCRIPT.or(Flags::LOADING).or(Flags::STALE);
+const ADMIN: Flags = BASE_FLAGS.or(Flags::ADMIN);
 
 /// ACL subcommand
 const ACL: NodeCommand = NodeCommand::container(
@@ -46,13 +46,13 @@ const CAT: NodeCommand = NodeCommand::new(
         &[string("category").optional()],
     )
     .complexity("O(1) since the categories and commands are a fixed set.")
-    .flags(OPEN),
+    .flags(BASE_FLAGS),
     cat,
 );
 
 /// ACL GENPASS [bits]
 const GENPASS: NodeCommand = NodeCommand::new(
-    sub("genpass", "Generates a random password.", &[integer("bits").optional()]).flags(OPEN),
+    sub("genpass", "Generates a random password.", &[integer("bits").optional()]).flags(BASE_FLAGS),
     genpass,
 );
 
@@ -62,7 +62,7 @@ const HELP: NodeCommand = NodeCommand::new(
     show_help,
 );
 
-const LINES: &[&str] = &[
+const HELP_LINES: &[&str] = &[
     "CAT [<category>]",
     "    List all commands that belong to <category>, or all command categories",
     "    when no category is specified.",
@@ -104,7 +104,7 @@ const BITS: (i64, i64) = (256, 4096);
 const BITS_PER_DIGIT: usize = 4;
 
 fn show_help(_: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
-    help::write(reply, "ACL", LINES);
+    help::write(reply, "ACL", HELP_LINES);
     Ok(Outcome::Done)
 }
 
@@ -134,7 +134,7 @@ fn genpass(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resul
         Some(_) if args.len() > 3 => return Err(CommandError::bad_subcommand("ACL", &args[1])),
         Some(word) => {
             let bits = parse_i64(word).ok_or(error::NOT_INTEGER)?;
-            Some(bits).filter(|bits| (1..=BITS.1).contains(bits)).ok_or(replies::PASSWORD_BITS)?
+            Some(bits).filter(|bits| (1..=BITS.1).contains(bits)).ok_or(node_error::PASSWORD_BITS)?
         }
     };
     let digits = (bits as usize).div_ceil(BITS_PER_DIGIT);

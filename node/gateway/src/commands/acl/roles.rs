@@ -1,16 +1,16 @@
 //! Roles, as in Valkey 9.2: SETROLE, GETROLE, DELROLE and ROLES.
 
-use quoris_config::Holder;
+use quoris_config::PrincipalKind;
 use quoris_engine::spec::{Arg, Group, Spec, string};
 use quoris_engine::{Args, Result};
 use quoris_resp::Writer;
 
 use super::ADMIN;
-use super::change::{EVERYWHERE, agree, refusal, remove};
-use super::users::{write_rights, write_texts};
+use super::change::{CLUSTER_WIDE_NOTE, commit_edit, rule_error, remove};
+use super::users::{write_permissions, write_texts};
 use crate::gateway::Gateway;
 use crate::registry::{NodeCommand, NodeCx, Outcome};
-use crate::users::{Edit, Role, Roster};
+use crate::users::{Edit, Role, AclTable};
 
 const fn sub(name: &'static str, summary: &'static str, args: &'static [Arg]) -> Spec {
     Spec::new(name, Group::Server, "9.2.0", summary)
@@ -26,7 +26,7 @@ pub(super) const SETROLE: NodeCommand = NodeCommand::new(
         "Creates or modifies a role.",
         &[string("role"), string("rule").optional().multiple()],
     )
-    .differs(EVERYWHERE),
+    .differs(CLUSTER_WIDE_NOTE),
     setrole,
 );
 
@@ -40,8 +40,8 @@ pub(super) const GETROLE: NodeCommand = NodeCommand::new(
 /// ACL DELROLE role [role …]
 pub(super) const DELROLE: NodeCommand = NodeCommand::new(
     sub("delrole", "Deletes roles that are not assigned to any user.", &[string("role").multiple()])
-        .differs(EVERYWHERE),
-    |cx, args, _| Ok(remove(cx, Holder::Role, &args)),
+        .differs(CLUSTER_WIDE_NOTE),
+    |cx, args, _| Ok(remove(cx, PrincipalKind::Role, &args)),
 );
 
 /// ACL ROLES
@@ -52,21 +52,21 @@ fn setrole(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result<Ou
     let name = args[2].to_vec();
     let rules: Vec<Vec<u8>> = args.from(3).map(<[u8]>::to_vec).collect();
     let edit = move |gateway: &Gateway| {
-        let (known, terms) = (gateway.users.roster().roles.get(&name).cloned(), gateway.terms());
-        let role = known
-            .map_or_else(|| Role::new(&name, terms), Ok)
-            .and_then(|role| role.with(rules.iter().map(Vec::as_slice), terms))
-            .map_err(|wrong| refusal(Holder::Role, &wrong))?;
-        Ok(Edit { set: Roster::of(None, vec![role]), ..Edit::default() })
+        let (existing, context) = (gateway.users.acl_table().roles.get(&name).cloned(), gateway.rule_context());
+        let role = existing
+            .map_or_else(|| Role::new(&name, context), Ok)
+            .and_then(|role| role.with(rules.iter().map(Vec::as_slice), context))
+            .map_err(|error| rule_error(PrincipalKind::Role, &error))?;
+        Ok(Edit { set: AclTable::of(None, vec![role]), ..Edit::default() })
     };
-    Ok(agree(cx, edit, |_, reply| reply.ok()))
+    Ok(commit_edit(cx, edit, |_, reply| reply.ok()))
 }
 
 fn getrole(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
-    let roster = cx.gateway.users.roster();
+    let roster = cx.gateway.users.acl_table();
     if let Some(role) = roster.roles.get(&args[2]) {
         reply.map(5);
-        write_rights(&role.rights, reply);
+        write_permissions(&role.permissions, reply);
         reply.bulk(b"users");
         write_texts(roster.users_with(&role.name).iter(), reply);
     } else {
@@ -76,6 +76,6 @@ fn getrole(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resul
 }
 
 fn roles(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
-    write_texts(cx.gateway.users.roster().roles.keys(), reply);
+    write_texts(cx.gateway.users.acl_table().roles.keys(), reply);
     Ok(Outcome::Done)
 }

@@ -1,11 +1,11 @@
 //! `ACL GETUSER`, `LIST`, `USERS`, `WHOAMI` and `DRYRUN`.
 
-use quoris_engine::access::{Rights, Selector, Wording};
+use quoris_engine::acl::{Permissions, Selector, RuleFormat};
 use quoris_engine::spec::{Flags, Group, Spec, string};
 use quoris_engine::{Args, CommandError, Result, Run};
 use quoris_resp::Writer;
 
-use super::{ADMIN, OPEN, sub};
+use super::{ADMIN, BASE_FLAGS, sub};
 use crate::gateway::Gateway;
 use crate::registry::{NodeCommand, NodeCx, Outcome};
 
@@ -33,7 +33,7 @@ pub(super) const USERS: NodeCommand = NodeCommand::new(
 
 /// ACL WHOAMI
 pub(super) const WHOAMI: NodeCommand =
-    NodeCommand::new(sub("whoami", "Returns the connection's user name.", &[]).flags(OPEN), whoami);
+    NodeCommand::new(sub("whoami", "Returns the connection's user name.", &[]).flags(BASE_FLAGS), whoami);
 
 /// ACL DRYRUN username command [arg …]
 pub(super) const DRYRUN: NodeCommand = NodeCommand::new(
@@ -44,7 +44,7 @@ pub(super) const DRYRUN: NodeCommand = NodeCommand::new(
 );
 
 /// Number of arguments before the tested command: `ACL DRYRUN username`.
-const OWN_WORDS: usize = 3;
+const DRYRUN_PREFIX_LEN: usize = 3;
 
 fn getuser(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
     let Some(user) = cx.gateway.users.get(&args[2]) else {
@@ -59,7 +59,7 @@ fn getuser(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resul
     user.flags().for_each(|flag| reply.bulk(flag.as_bytes()));
     reply.bulk(b"passwords");
     write_texts(user.passwords().iter(), reply);
-    write_rights(&user.own_rights, reply);
+    write_permissions(&user.own_permissions, reply);
     if has_roles {
         reply.bulk(b"roles");
         write_texts(user.roles.iter(), reply);
@@ -68,11 +68,11 @@ fn getuser(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resul
 }
 
 /// Writes four map entries: `commands`, `keys`, `channels` and `selectors`.
-pub(super) fn write_rights(rights: &Rights, reply: &mut Writer<'_>) {
-    write(rights.root(), reply);
+pub(super) fn write_permissions(permissions: &Permissions, reply: &mut Writer<'_>) {
+    write(permissions.root(), reply);
     reply.bulk(b"selectors");
-    reply.array(rights.others().len());
-    for selector in rights.others() {
+    reply.array(permissions.others().len());
+    for selector in permissions.others() {
         reply.map(3);
         write(selector, reply);
     }
@@ -90,18 +90,18 @@ fn write(selector: &Selector, reply: &mut Writer<'_>) {
     reply.bulk(b"commands");
     reply.bulk(selector.commands().as_bytes());
     reply.bulk(b"keys");
-    reply.bulk(&selector.keys(Wording::Shown));
+    reply.bulk(&selector.keys(RuleFormat::Display));
     reply.bulk(b"channels");
     reply.bulk(&selector.channels());
 }
 
 fn list(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
-    write_texts(cx.gateway.users.roster().lines(Wording::Shown).iter(), reply);
+    write_texts(cx.gateway.users.acl_table().lines(RuleFormat::Display).iter(), reply);
     Ok(Outcome::Done)
 }
 
 fn users(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
-    write_texts(cx.gateway.users.roster().users.keys(), reply);
+    write_texts(cx.gateway.users.acl_table().users.keys(), reply);
     Ok(Outcome::Done)
 }
 
@@ -116,17 +116,17 @@ fn dryrun(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result
         CommandError::text(format!("ERR {what} '{name}' not found"))
     };
     let user = cx.gateway.users.get(&args[2]).ok_or_else(|| not_found("User", &args[2]))?;
-    let request = args.behind(OWN_WORDS);
+    let request = args.subrequest(DRYRUN_PREFIX_LEN);
     let number = number_of(cx.gateway, &request)?;
     let number = number.ok_or_else(|| not_found("Command", &request[0]))?;
-    let listed = &cx.gateway.registry.catalogue().listed()[usize::from(number)];
+    let listed = &cx.gateway.registry.catalogue().entries()[usize::from(number)];
     if !listed.command.spec.accepts(request.len()) {
         return Err(CommandError::arity(&listed.full_name()));
     }
-    match user.rights.check((number, listed.command), &request) {
+    match user.permissions.check((number, listed.command), &request) {
         Ok(()) => reply.ok(),
         Err(denial) => {
-            reply.bulk(denial.explain_in_full(&user.name, listed, &request).as_bytes());
+            reply.bulk(denial.explain_verbose(&user.name, listed, &request).as_bytes());
         }
     }
     Ok(Outcome::Done)

@@ -111,7 +111,7 @@ impl Filter {
         Ok(filter)
     }
 
-    fn applies(&self, session: &Session, me: u64, now_ms: u64) -> bool {
+    fn matches(&self, session: &Session, own_id: u64, now_ms: u64) -> bool {
         let age_s = now_ms.saturating_sub(session.created_ms) / 1000;
         let is_at = |address: &Vec<u8>| *address == session.peer.to_string().as_bytes();
         let is_to = |address: &Vec<u8>| *address == session.local.to_string().as_bytes();
@@ -121,7 +121,7 @@ impl Filter {
             && self.user.as_ref().is_none_or(|user| *user == session.user_name())
             && self.kind.is_none_or(|kind| kind == ClientType::of(session))
             && self.age_min_s.is_none_or(|age| age_s >= age)
-            && !(self.skip_me && session.id == me)
+            && !(self.skip_me && session.id == own_id)
     }
 }
 
@@ -137,9 +137,9 @@ fn kill(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<O
     } else {
         Filter::parse(args.from(2), |name| cx.gateway.users.get(name).is_some())?
     };
-    let (me, now_ms) = (cx.session.id, cx.gateway.clock.unix_ms());
+    let (own_id, now_ms) = (cx.session.id, cx.gateway.clock.unix_ms());
     let mut found: Vec<Rc<Session>> = cx.gateway.sessions.list();
-    found.retain(|session| filter.applies(session, me, now_ms));
+    found.retain(|session| filter.matches(session, own_id, now_ms));
     if is_old {
         let Some(first) = found.first().cloned() else { return Err(NO_SUCH_CLIENT) };
         found = vec![first];
@@ -147,9 +147,9 @@ fn kill(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<O
     } else {
         reply.count(found.len());
     }
-    let is_suicide = found.iter().any(|session| session.id == me);
-    found.iter().filter(|session| session.id != me).for_each(|session| session.kill());
-    Ok(if is_suicide { Outcome::Close } else { Outcome::Done })
+    let kills_self = found.iter().any(|session| session.id == own_id);
+    found.iter().filter(|session| session.id != own_id).for_each(|session| session.kill());
+    Ok(if kills_self { Outcome::Close } else { Outcome::Done })
 }
 
 #[cfg(test)]
@@ -162,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn filters_are_refused_as_redis_refuses_them() {
+    fn invalid_filters_return_redis_errors() {
         let table = [
             ("id abc", "ERR client-id should be greater than 0"),
             ("id 0", "ERR client-id should be greater than 0"),
@@ -180,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn filters_add_up() {
+    fn filters_combine() {
         let expected = Filter {
             id: Some(7),
             addr: Some(b"1.2.3.4:5".to_vec()),

@@ -4,11 +4,11 @@ use std::fmt::Write as _;
 
 use quoris_resp::Protocol;
 
-use super::Watch;
+use super::LineContext;
 use crate::gateway::READ_BYTES;
 use crate::pubsub::Kind;
 use crate::registry::Registry;
-use crate::session::{Ending, Hold, Session};
+use crate::session::{CloseState, ParkReason, Session};
 use crate::tracking::Mode;
 
 /// Appends a client's line, with all fields of Redis 8 in its order.
@@ -16,12 +16,12 @@ use crate::tracking::Mode;
 /// Replies are kept in a single buffer, so the reply list fields (`oll`, `omem`) are always 0.
 /// Input and output buffers are shared or pooled unless data has to be retained, so an idle client
 /// has none.
-pub(super) fn write(session: &Session, registry: &Registry, watch: &Watch<'_>, out: &mut String) {
-    let seconds = |since_ms: u64| watch.now_ms.saturating_sub(since_ms) / 1000;
+pub(super) fn write(session: &Session, registry: &Registry, context: &LineContext<'_>, out: &mut String) {
+    let seconds = |since_ms: u64| context.now_ms.saturating_sub(since_ms) / 1000;
     let running = session.running_bytes.get();
     let (input, output) = (session.input_bytes().max(running), session.output_bytes());
-    let input_room = if running > 0 { READ_BYTES.saturating_sub(running) } else { 0 };
-    let output_room = session.output_capacity().max(output);
+    let input_free = if running > 0 { READ_BYTES.saturating_sub(running) } else { 0 };
+    let output_capacity = session.output_capacity().max(output);
     let watched = session.watching.borrow().as_ref().map_or(0, |watching| watching.keys().len());
     let command = session.last_command.get().map(|number| registry.entry(number).full_name());
     let resp = match session.protocol.get() {
@@ -46,7 +46,7 @@ pub(super) fn write(session: &Session, registry: &Registry, watch: &Watch<'_>, o
         ("name", text(&session.name.borrow())),
         ("age", seconds(session.created_ms).to_string()),
         ("idle", seconds(session.active_ms.get()).to_string()),
-        ("flags", flags(session, watch)),
+        ("flags", flags(session, context)),
         ("db", session.db.get().to_string()),
         ("sub", subscribed(Kind::Channel)),
         ("psub", subscribed(Kind::Pattern)),
@@ -54,15 +54,15 @@ pub(super) fn write(session: &Session, registry: &Registry, watch: &Watch<'_>, o
         ("multi", multi.map_or("-1".to_owned(), |(len, _)| len.to_string())),
         ("watch", watched.to_string()),
         ("qbuf", input.to_string()),
-        ("qbuf-free", input_room.to_string()),
+        ("qbuf-free", input_free.to_string()),
         ("argv-mem", running.to_string()),
         ("multi-mem", multi.map_or(0, |(_, bytes)| bytes).to_string()),
-        ("rbs", output_room.to_string()),
-        ("rbp", output_room.to_string()),
+        ("rbs", output_capacity.to_string()),
+        ("rbp", output_capacity.to_string()),
         ("obl", output.to_string()),
         ("oll", "0".to_owned()),
         ("omem", "0".to_owned()),
-        ("tot-mem", (size_of::<Session>() + input + output_room).to_string()),
+        ("tot-mem", (size_of::<Session>() + input + output_capacity).to_string()),
         ("events", if output > 0 { "rw" } else { "r" }.to_owned()),
         ("cmd", command.unwrap_or_else(|| "NULL".to_owned())),
         ("user", text(&session.user_name())),
@@ -83,20 +83,20 @@ pub(super) fn write(session: &Session, registry: &Registry, watch: &Watch<'_>, o
 }
 
 /// Returns the client's flag letters in Redis's order, or `N` if there are none.
-fn flags(session: &Session, watch: &Watch<'_>) -> String {
+fn flags(session: &Session, context: &LineContext<'_>) -> String {
     let track = session.tracking.borrow();
     let states = [
-        ('O', watch.observe.is_monitor(session)),
-        ('S', session.link.borrow().is_some()),
+        ('O', context.instruments.is_monitor(session)),
+        ('S', session.replica_link.borrow().is_some()),
         ('P', session.is_subscriber.get()),
         ('x', session.is_in_multi()),
-        ('b', matches!(session.hold(), Hold::Later | Hold::Blocked | Hold::Paused)),
+        ('b', matches!(session.park_reason(), ParkReason::AsyncCommand | ParkReason::Blocked | ParkReason::Paused)),
         ('t', track.is_some()),
-        ('R', track.as_ref().is_some_and(|track| track.is_broken)),
+        ('R', track.as_ref().is_some_and(|track| track.is_redirect_broken)),
         ('B', track.as_ref().is_some_and(|track| track.mode == Mode::Broadcast)),
         ('d', session.watching.borrow().as_ref().is_some_and(|keys| keys.is_changed())),
-        ('c', session.ending() == Ending::AfterReply),
-        ('A', session.ending() == Ending::Now),
+        ('c', session.close_state() == CloseState::AfterReply),
+        ('A', session.close_state() == CloseState::Now),
         ('r', session.readonly.get()),
         ('e', session.no_evict.get()),
         ('T', session.no_touch.get()),

@@ -3,7 +3,7 @@
 mod kill;
 mod line;
 mod list;
-mod own;
+mod current;
 mod pause;
 mod tracking;
 mod unblock;
@@ -14,7 +14,7 @@ use quoris_resp::Writer;
 
 use super::help;
 use crate::gateway::Gateway;
-use crate::observe::Observe;
+use crate::observe::Instruments;
 use crate::registry::{NodeCommand, NodeCx, Outcome};
 use crate::session::Session;
 use crate::subcommands;
@@ -38,21 +38,21 @@ const CLIENT: NodeCommand = NodeCommand::container(
 
 subcommands!(SUBCOMMANDS: 20 = [
     tracking::CACHING,
-    own::CAPA,
-    own::GETNAME,
+    current::CAPA,
+    current::GETNAME,
     tracking::GETREDIR,
     HELP,
-    own::ID,
-    own::IMPORT_SOURCE,
+    current::ID,
+    current::IMPORT_SOURCE,
     list::INFO,
     kill::KILL,
     list::LIST,
-    own::NO_EVICT,
-    own::NO_TOUCH,
+    current::NO_EVICT,
+    current::NO_TOUCH,
     pause::PAUSE,
-    own::REPLY,
-    own::SETINFO,
-    own::SETNAME,
+    current::REPLY,
+    current::SETINFO,
+    current::SETNAME,
     tracking::TRACKING,
     tracking::TRACKINGINFO,
     unblock::UNBLOCK,
@@ -65,7 +65,7 @@ const HELP: NodeCommand = NodeCommand::new(
     show_help,
 );
 
-const LINES: &[&str] = &[
+const HELP_LINES: &[&str] = &[
     "CACHING (YES|NO)",
     "    Enable/disable tracking of the keys for next command in OPTIN/OPTOUT modes.",
     "CAPA <option> [options...]",
@@ -130,7 +130,7 @@ const LINES: &[&str] = &[
 ];
 
 fn show_help(_: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
-    help::write(reply, "CLIENT", LINES);
+    help::write(reply, "CLIENT", HELP_LINES);
     Ok(Outcome::Done)
 }
 
@@ -163,7 +163,7 @@ impl ClientType {
 
     /// A monitor counts as a normal client, as in Redis.
     fn of(session: &Session) -> Self {
-        if session.link.borrow().is_some() {
+        if session.replica_link.borrow().is_some() {
             ClientType::Replica
         } else if session.is_subscriber.get() {
             ClientType::PubSub
@@ -175,15 +175,15 @@ impl ClientType {
 
 /// Returns a client's `CLIENT LIST` line without the trailing newline.
 pub(crate) fn describe(gateway: &Gateway, session: &Session) -> String {
-    let watch = Watch { observe: &gateway.observe, now_ms: gateway.clock.unix_ms() };
+    let context = LineContext { instruments: &gateway.instruments, now_ms: gateway.clock.unix_ms() };
     let mut text = String::new();
-    line::write(session, &gateway.registry, &watch, &mut text);
+    line::write(session, &gateway.registry, &context, &mut text);
     text.truncate(text.trim_end().len());
     text
 }
 
 /// Node state needed to format a client's line.
-struct Watch<'a> {
-    observe: &'a Observe,
+struct LineContext<'a> {
+    instruments: &'a Instruments,
     now_ms: u64,
 }

@@ -9,11 +9,11 @@ use tokio::time::Instant;
 
 use super::{ADMIN, sub};
 use crate::registry::{NodeCommand, NodeCx, Outcome};
-use crate::replies;
-use crate::waits::Pause;
+use crate::node_error;
+use crate::parking::Pause;
 
 /// About 32 years. The cap keeps the deadline from overflowing.
-const LONGEST: Duration = Duration::from_secs(1_000_000_000);
+const PAUSE_MAX: Duration = Duration::from_secs(1_000_000_000);
 
 /// CLIENT PAUSE timeout [WRITE | ALL]
 pub(super) const PAUSE: NodeCommand = NodeCommand::new(
@@ -45,12 +45,12 @@ fn pause(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<
         Some(b"write") => true,
         Some(_) => return Err(BAD_MODE),
     };
-    let millis = parse_i64(&args[2]).ok_or(replies::BAD_TIMEOUT)?;
-    let millis = u64::try_from(millis).map_err(|_| replies::NEGATIVE_TIMEOUT)?;
+    let millis = parse_i64(&args[2]).ok_or(node_error::BAD_TIMEOUT)?;
+    let millis = u64::try_from(millis).map_err(|_| node_error::NEGATIVE_TIMEOUT)?;
     if millis > i64::MAX as u64 - cx.gateway.clock.unix_ms() {
         return Err(error::TIMEOUT_OUT_OF_RANGE);
     }
-    let end = Instant::now() + Duration::from_millis(millis).min(LONGEST);
+    let end = Instant::now() + Duration::from_millis(millis).min(PAUSE_MAX);
     cx.gateway.pause(if writes { Pause::Writes(end) } else { Pause::All(end) });
     reply.ok();
     Ok(Outcome::Done)

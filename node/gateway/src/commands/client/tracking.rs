@@ -6,7 +6,7 @@ use quoris_resp::{Writer, parse_i64};
 
 use super::sub;
 use crate::registry::{NodeCommand, NodeCx, Outcome};
-use crate::tracking::{Mode, Options, Track};
+use crate::tracking::{Mode, Options, ClientTracking};
 
 /// CLIENT CACHING YES|NO
 pub(super) const CACHING: NodeCommand = NodeCommand::new(
@@ -73,7 +73,7 @@ const NO_WITHOUT_OPTOUT: CommandError = CommandError::fixed(
 /// The options of `CLIENT TRACKING`, before validation.
 #[derive(Debug, Default)]
 #[expect(clippy::struct_excessive_bools, reason = "each is an independent command option")]
-struct Given {
+struct RawOptions {
     redirect: u64,
     broadcast: bool,
     opt_in: bool,
@@ -82,37 +82,37 @@ struct Given {
     prefixes: Vec<Vec<u8>>,
 }
 
-impl Given {
+impl RawOptions {
     /// Parses the arguments after `ON` or `OFF`. `exists` checks a client ID.
     fn parse<'a>(
         mut words: impl Iterator<Item = &'a [u8]>,
         exists: impl Fn(u64) -> bool,
-    ) -> Result<Given> {
-        let mut given = Given::default();
+    ) -> Result<RawOptions> {
+        let mut raw = RawOptions::default();
         while let Some(word) = words.next() {
             match word.to_ascii_lowercase().as_slice() {
                 b"redirect" => {
                     let id = words.next().ok_or(error::SYNTAX)?;
-                    if given.redirect != 0 {
+                    if raw.redirect != 0 {
                         return Err(TWO_REDIRECTS);
                     }
                     let id = parse_i64(id).ok_or(error::NOT_INTEGER)?;
                     let id = u64::try_from(id).ok().filter(|id| exists(*id));
-                    given.redirect = id.ok_or(NO_SUCH_CLIENT)?;
+                    raw.redirect = id.ok_or(NO_SUCH_CLIENT)?;
                 }
-                b"prefix" => given.prefixes.push(words.next().ok_or(error::SYNTAX)?.to_vec()),
-                b"bcast" => given.broadcast = true,
-                b"optin" => given.opt_in = true,
-                b"optout" => given.opt_out = true,
-                b"noloop" => given.no_loop = true,
+                b"prefix" => raw.prefixes.push(words.next().ok_or(error::SYNTAX)?.to_vec()),
+                b"bcast" => raw.broadcast = true,
+                b"optin" => raw.opt_in = true,
+                b"optout" => raw.opt_out = true,
+                b"noloop" => raw.no_loop = true,
                 _ => return Err(error::SYNTAX),
             }
         }
-        Ok(given)
+        Ok(raw)
     }
 
     /// Validates the options against each other and against the client's current tracking state.
-    fn check(self, current: Option<&Track>) -> Result<Options> {
+    fn check(self, current: Option<&ClientTracking>) -> Result<Options> {
         if !self.broadcast && !self.prefixes.is_empty() {
             return Err(PREFIX_WITHOUT_BCAST);
         }
@@ -143,8 +143,8 @@ impl Given {
                 prefixes.push(Vec::new());
             }
         }
-        let (skips_own, redirect) = (self.no_loop, self.redirect);
-        Ok(Options { mode, skips_own, redirect, prefixes })
+        let (noloop, redirect) = (self.no_loop, self.redirect);
+        Ok(Options { mode, noloop, redirect, prefixes })
     }
 }
 
@@ -153,7 +153,7 @@ fn overlap(one: &[u8], other: &[u8]) -> bool {
 }
 
 /// Rejects overlapping prefixes, which would invalidate a key twice.
-fn check_prefixes(prefixes: &[Vec<u8>], current: Option<&Track>) -> Result {
+fn check_prefixes(prefixes: &[Vec<u8>], current: Option<&ClientTracking>) -> Result {
     let refused = |one: &[u8], which: &str, other: &[u8]| {
         let [one, other] = [one, other].map(String::from_utf8_lossy);
         Err(CommandError::text(format!(
@@ -174,10 +174,10 @@ fn check_prefixes(prefixes: &[Vec<u8>], current: Option<&Track>) -> Result {
 
 fn tracking(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
     let sessions = &cx.gateway.sessions;
-    let given = Given::parse(args.from(3), |id| sessions.get(id).is_some())?;
+    let raw = RawOptions::parse(args.from(3), |id| sessions.get(id).is_some())?;
     match args[2].to_ascii_lowercase().as_slice() {
         b"on" => {
-            let options = given.check(cx.session.tracking.borrow().as_deref())?;
+            let options = raw.check(cx.session.tracking.borrow().as_deref())?;
             cx.gateway.start_tracking(cx.session, options);
         }
         b"off" => cx.gateway.stop_tracking(cx.session),
@@ -198,7 +198,7 @@ fn caching(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resul
     if track.mode != wanted {
         return Err(refusal);
     }
-    track.is_asked = true;
+    track.has_caching_override = true;
     reply.ok();
     Ok(Outcome::Done)
 }
@@ -226,8 +226,8 @@ fn trackinginfo(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Res
     Ok(Outcome::Done)
 }
 
-fn flags(track: &Track) -> Vec<&'static str> {
-    let mode: &[_] = match (track.mode, track.is_asked) {
+fn flags(track: &ClientTracking) -> Vec<&'static str> {
+    let mode: &[_] = match (track.mode, track.has_caching_override) {
         (Mode::All, _) => &[],
         (Mode::Broadcast, _) => &["bcast"],
         (Mode::OptIn, false) => &["optin"],
@@ -237,7 +237,7 @@ fn flags(track: &Track) -> Vec<&'static str> {
     };
     let mut flags = vec!["on"];
     flags.extend(mode);
-    flags.extend(track.skips_own.then_some("noloop"));
-    flags.extend(track.is_broken.then_some("broken_redirect"));
+    flags.extend(track.noloop.then_some("noloop"));
+    flags.extend(track.is_redirect_broken.then_some("broken_redirect"));
     flags
 }

@@ -5,9 +5,9 @@ use quoris_engine::{Args, CommandError, Result, error};
 use quoris_resp::{Writer, parse_i64};
 
 use super::{ADMIN, sub};
-use crate::blocking::End;
+use crate::blocking::UnblockReason;
 use crate::registry::{NodeCommand, NodeCx, Outcome};
-use crate::replies;
+use crate::node_error;
 
 /// CLIENT UNBLOCK client-id [TIMEOUT | ERROR]
 pub(super) const UNBLOCK: NodeCommand = NodeCommand::new(
@@ -28,14 +28,14 @@ fn unblock(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resul
     }
     let error = match args.try_get(3).map(<[u8]>::to_ascii_lowercase).as_deref() {
         None | Some(b"timeout") => None,
-        Some(b"error") => Some(replies::UNBLOCKED_BY_CLIENT),
-        Some(_) => return Err(replies::BAD_UNBLOCK),
+        Some(b"error") => Some(node_error::UNBLOCKED_BY_CLIENT),
+        Some(_) => return Err(node_error::BAD_UNBLOCK),
     };
     let id = parse_i64(&args[2]).ok_or(error::NOT_INTEGER)?;
     let session = u64::try_from(id).ok().and_then(|id| cx.gateway.sessions.get(id));
     let is_ended = session.is_some_and(|session| match session.unblock.take() {
         Some(wait) => wait.send(error).is_ok(),
-        None => cx.gateway.end_wait(&session, error.map_or(End::Timeout, End::Error)),
+        None => cx.gateway.unblock_client(&session, error.map_or(UnblockReason::Timeout, UnblockReason::Error)),
     });
     reply.integer(i64::from(is_ended));
     Ok(Outcome::Done)

@@ -9,7 +9,7 @@
 use std::rc::Rc;
 use std::time::Duration;
 
-use quoris_engine::snapshot::Unpacker;
+use quoris_engine::snapshot::RdbToCommands;
 use quoris_engine::spec::{integer, string};
 use quoris_engine::{Args, CommandError, Result, error};
 use quoris_resp::{Writer, parse_i64};
@@ -21,29 +21,29 @@ use crate::gateway::Gateway;
 use crate::registry::{NodeCommand, NodeCx, Outcome};
 
 /// Size limit of one `BACKUPDATA` reply.
-const PIECE_BYTES: usize = 1 << 20;
+const CHUNK_BYTES: usize = 1 << 20;
 
 /// How long a replica may take to apply the log up to the requested offset.
-const PATIENCE: Duration = Duration::from_secs(30);
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(30);
 
-const LOOK: Duration = Duration::from_millis(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
-const BEHIND: CommandError =
+const LAGGING: CommandError =
     CommandError::fixed("TRYAGAIN This node is too far behind its leader for a backup");
 const NOT_LEADER: CommandError =
     CommandError::fixed("TRYAGAIN This node is not the confirmed leader of its shard");
 const FAILED: CommandError =
     CommandError::fixed("ERR The snapshot could not be written, see the node's log");
-const NONE: CommandError =
+const NO_BACKUP: CommandError =
     CommandError::fixed("ERR No backup was started on this connection, see CLUSTER BACKUP");
 
 /// A connection's backup or restore in progress.
 #[derive(Debug)]
-pub(crate) enum Copying {
+pub(crate) enum BackupTransfer {
     /// The snapshot that the client is downloading.
-    Out(SnapshotFile),
+    Download(SnapshotFile),
     /// Parser state of the RDB file that the client is uploading.
-    In(Box<Unpacker>),
+    Upload(Box<RdbToCommands>),
 }
 
 /// CLUSTER BACKUP offset
@@ -90,7 +90,7 @@ fn number(word: &[u8]) -> Result<u64> {
 fn info(cx: &mut NodeCx<'_>, _: Args<'_>, _: &mut Writer<'_>) -> Result<Outcome> {
     cluster(cx)?;
     let (gateway, session) = (Rc::clone(cx.gateway), Rc::clone(cx.session));
-    Ok(Outcome::Later(Box::pin(async move {
+    Ok(Outcome::Async(Box::pin(async move {
         let index = gateway.read_index().await.ok_or(NOT_LEADER)?;
         let config = gateway.cluster_config();
         gateway.reply(&session, |reply| {
@@ -108,13 +108,13 @@ fn begin(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result<Outc
     cluster(cx)?;
     cx.gateway.check_membership()?;
     if cx.gateway.shard.is_recovering() {
-        return Err(BEHIND);
+        return Err(LAGGING);
     }
     let offset = number(&args[2])?;
     let (gateway, session) = (Rc::clone(cx.gateway), Rc::clone(cx.session));
-    Ok(Outcome::Later(Box::pin(async move {
-        let snapshot = take(&gateway, offset).await?;
-        let checksum = snapshot.checksum().map_err(|problem| failed(&problem))?;
+    Ok(Outcome::Async(Box::pin(async move {
+        let snapshot = snapshot_at(&gateway, offset).await?;
+        let checksum = snapshot.checksum().map_err(|error| failed(&error))?;
         let meta = snapshot.meta();
         gateway.reply(&session, |reply| {
             reply.map(7);
@@ -135,45 +135,45 @@ fn begin(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result<Outc
             reply.bulk(b"shard");
             reply.bulk(meta.group.as_bytes());
         });
-        *session.copying.borrow_mut() = Some(Box::new(Copying::Out(snapshot)));
+        *session.backup_transfer.borrow_mut() = Some(Box::new(BackupTransfer::Download(snapshot)));
         Ok(())
     })))
 }
 
 /// Takes a snapshot that includes at least the entries before `offset`.
-async fn take(gateway: &Gateway, offset: u64) -> Result<SnapshotFile> {
+async fn snapshot_at(gateway: &Gateway, offset: u64) -> Result<SnapshotFile> {
     let group = gateway.shard.group();
-    let end = Instant::now() + PATIENCE;
+    let end = Instant::now() + CATCH_UP_TIMEOUT;
     while group.status().applied.map_or(0, |position| position.index + 1) < offset {
         if Instant::now() >= end {
-            return Err(BEHIND);
+            return Err(LAGGING);
         }
-        sleep(LOOK).await;
+        sleep(POLL_INTERVAL).await;
     }
     if !gateway.shard.take_snapshot().await {
         return Err(FAILED);
     }
-    let newest = group.newest_snapshot().await.map_err(|problem| failed(&problem))?;
+    let newest = group.newest_snapshot().await.map_err(|error| failed(&error))?;
     newest.ok_or(FAILED)
 }
 
-fn failed(problem: &dyn std::error::Error) -> CommandError {
-    tracing::error!(error = %problem, "failed to read the backup snapshot");
+fn failed(error: &dyn std::error::Error) -> CommandError {
+    tracing::error!(error = %error, "failed to read the backup snapshot");
     FAILED
 }
 
 fn fetch(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result<Outcome> {
     cluster(cx)?;
     let position = number(&args[2])?;
-    let snapshot = match cx.session.copying.borrow().as_deref() {
-        Some(Copying::Out(snapshot)) => snapshot.clone(),
-        _ => return Err(NONE),
+    let snapshot = match cx.session.backup_transfer.borrow().as_deref() {
+        Some(BackupTransfer::Download(snapshot)) => snapshot.clone(),
+        _ => return Err(NO_BACKUP),
     };
     let (gateway, session) = (Rc::clone(cx.gateway), Rc::clone(cx.session));
-    Ok(Outcome::Later(Box::pin(async move {
-        let piece = gateway.shard.group().read_snapshot(snapshot, position, PIECE_BYTES).await;
-        let piece = piece.map_err(|problem| failed(&problem))?;
-        gateway.reply(&session, |reply| reply.bulk(&piece));
+    Ok(Outcome::Async(Box::pin(async move {
+        let chunk = gateway.shard.group().read_snapshot(snapshot, position, CHUNK_BYTES).await;
+        let chunk = chunk.map_err(|error| failed(&error))?;
+        gateway.reply(&session, |reply| reply.bulk(&chunk));
         Ok(())
     })))
 }
@@ -181,27 +181,27 @@ fn fetch(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result<Outc
 /// An empty chunk marks the end of the file.
 fn unpack(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
     cluster(cx)?;
-    let mut unpacker = match cx.session.copying.take().map(|copying| *copying) {
-        Some(Copying::In(unpacker)) => unpacker,
+    let mut unpacker = match cx.session.backup_transfer.take().map(|transfer| *transfer) {
+        Some(BackupTransfer::Upload(unpacker)) => unpacker,
         _ => Box::default(),
     };
     unpacker.limit_expansion(cx.gateway.shard.request_bytes_max());
-    let (piece, mut requests) = (&args[2], Vec::new());
-    let taken = if piece.is_empty() {
+    let (chunk, mut requests) = (&args[2], Vec::new());
+    let taken = if chunk.is_empty() {
         unpacker.finish(&mut requests)
     } else {
-        unpacker.take(piece, &mut requests)
+        unpacker.push(chunk, &mut requests)
     };
-    let count = taken.map_err(|problem| {
-        CommandError::text(format!("ERR byte {}: {problem}", unpacker.position()))
+    let count = taken.map_err(|error| {
+        CommandError::text(format!("ERR byte {}: {error}", unpacker.position()))
     })?;
-    if piece.is_empty()
+    if chunk.is_empty()
         && let Some(skipped) = unpacker.skipped().summary()
     {
         tracing::warn!(skipped, "skipped parts of an RDB file");
     }
-    if !piece.is_empty() {
-        *cx.session.copying.borrow_mut() = Some(Box::new(Copying::In(unpacker)));
+    if !chunk.is_empty() {
+        *cx.session.backup_transfer.borrow_mut() = Some(Box::new(BackupTransfer::Upload(unpacker)));
     }
     // An encoded command is also a valid reply: an array of bulk strings.
     reply.array(count);

@@ -25,8 +25,8 @@ fn downgrade(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Res
     reply.array(3);
     reply.bulk(&value.payload);
     reply.integer(value.had_producers.into());
-    reply.array(2 * value.deadlines.len());
-    for (field, at_ms) in &value.deadlines {
+    reply.array(2 * value.field_ttls.len());
+    for (field, at_ms) in &value.field_ttls {
         reply.bulk(field);
         reply.integer(at_ms.cast_signed());
     }

@@ -6,7 +6,7 @@ use quoris_resp::Writer;
 use super::{admin, cluster};
 use crate::registry::{NodeCommand, NodeCx, Outcome};
 
-const NOBODY_ELSE: CommandError = CommandError::fixed(
+const SOLE_VOTER: CommandError = CommandError::fixed(
     "ERR This node is the only voter of its shard, so no other node can take over",
 );
 
@@ -26,7 +26,7 @@ pub(super) const UNDRAIN: NodeCommand = NodeCommand::new(
 fn drain(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
     let cluster = cluster(cx)?;
     if !cx.gateway.shard.group().has_other_voters() {
-        return Err(NOBODY_ELSE);
+        return Err(SOLE_VOTER);
     }
     cluster.set_drained(true);
     reply.ok();

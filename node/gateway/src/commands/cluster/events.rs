@@ -5,13 +5,13 @@ use std::rc::Rc;
 use quoris_engine::spec::{Arg, Spec, integer};
 use quoris_engine::{Args, CommandError, Result, error};
 use quoris_resp::{Writer, parse_i64};
-use quoris_world::journal::{Event, Query, Record, What};
+use quoris_world::event_log::{Event, Query, Record, QueryKind};
 
 use super::{admin, cluster};
 use crate::registry::{NodeCommand, NodeCx, Outcome};
 
 /// Number of records returned without `COUNT` or `SINCE`.
-const COUNT: usize = 100;
+const DEFAULT_COUNT: usize = 100;
 
 const UNREADABLE: CommandError =
     CommandError::fixed("TRYAGAIN this node's event log is currently unreadable; see the server log");
@@ -21,7 +21,7 @@ const ARGUMENTS: &[Arg] = &[
     integer("unix-time-ms").after("SINCE").optional(),
 ];
 
-const fn looking_back(name: &'static str, summary: &'static str) -> Spec {
+const fn history_spec(name: &'static str, summary: &'static str) -> Spec {
     admin(name, "7.2.0", summary)
         .differs("Not in Redis. Each node returns its own records; `cluster-cli log events` queries \
          all nodes.")
@@ -31,16 +31,16 @@ const fn looking_back(name: &'static str, summary: &'static str) -> Spec {
 
 /// CLUSTER EVENTS [COUNT count] [SINCE unix-time-ms]
 pub(super) const EVENTS: NodeCommand =
-    NodeCommand::new(looking_back("events", "Returns the node's event log, oldest first."), events);
+    NodeCommand::new(history_spec("events", "Returns the node's event log, oldest first."), events);
 
 /// CLUSTER SAMPLES [COUNT count] [SINCE unix-time-ms]
 pub(super) const SAMPLES: NodeCommand = NodeCommand::new(
-    looking_back("samples", "Returns the node's main metrics for the last week, oldest first."),
+    history_spec("samples", "Returns the node's main metrics for the last week, oldest first."),
     samples,
 );
 
 fn events(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result<Outcome> {
-    tell(cx, What::Events, args, |record, reply| {
+    reply_with_records(cx, QueryKind::Events, args, |record, reply| {
         let event = serde_json::from_str::<Event>(&record.json);
         reply.map(5);
         reply.bulk(b"id");
@@ -52,14 +52,14 @@ fn events(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result<Out
         let text = event.as_ref().map_or_else(|_| record.json.clone(), ToString::to_string);
         reply.bulk(text.as_bytes());
         reply.bulk(b"shared");
-        reply.integer(event.is_ok_and(|event| event.is_seen_by_all()).into());
+        reply.integer(event.is_ok_and(|event| event.is_cluster_wide()).into());
         reply.bulk(b"json");
         reply.bulk(record.json.as_bytes());
     })
 }
 
 fn samples(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result<Outcome> {
-    tell(cx, What::Samples, args, |record, reply| {
+    reply_with_records(cx, QueryKind::Samples, args, |record, reply| {
         reply.map(2);
         reply.bulk(b"time");
         reply.integer(record.id.at_ms as i64);
@@ -68,17 +68,17 @@ fn samples(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result<Ou
     })
 }
 
-fn tell(
+fn reply_with_records(
     cx: &mut NodeCx<'_>,
-    what: What,
+    kind: QueryKind,
     args: Args<'_>,
     write: fn(&Record, &mut Writer<'_>),
 ) -> Result<Outcome> {
     cluster(cx)?;
-    let query = parse(what, &args)?;
+    let query = parse(kind, &args)?;
     let (gateway, session) = (Rc::clone(cx.gateway), Rc::clone(cx.session));
-    let read = gateway.journal.read(query);
-    Ok(Outcome::Later(Box::pin(async move {
+    let read = gateway.event_log.read(query);
+    Ok(Outcome::Async(Box::pin(async move {
         let records = read.await.map_err(|_| UNREADABLE)?;
         gateway.reply(&session, |reply| {
             reply.array(records.len());
@@ -88,7 +88,7 @@ fn tell(
     })))
 }
 
-fn parse(what: What, args: &Args<'_>) -> Result<Query> {
+fn parse(kind: QueryKind, args: &Args<'_>) -> Result<Query> {
     let words: Vec<&[u8]> = args.from(2).collect();
     let (pairs, []) = words.as_chunks::<2>() else { return Err(error::SYNTAX) };
     let (mut count, mut since) = (None, None);
@@ -104,7 +104,7 @@ fn parse(what: What, args: &Args<'_>) -> Result<Query> {
             return Err(error::SYNTAX);
         }
     }
-    let all = if since.is_some() { usize::MAX } else { COUNT };
+    let all = if since.is_some() { usize::MAX } else { DEFAULT_COUNT };
     let count = count.map_or(all, |count| usize::try_from(count).unwrap_or(usize::MAX));
-    Ok(Query { what, since_ms: since.unwrap_or(0), count })
+    Ok(Query { kind, since_ms: since.unwrap_or(0), count })
 }

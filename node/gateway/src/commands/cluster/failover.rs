@@ -22,7 +22,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::{admin, cluster};
 use crate::registry::{NodeCommand, NodeCx, Outcome};
 
-const NO_MAJORITY: CommandError = CommandError::fixed(
+const NO_QUORUM: CommandError = CommandError::fixed(
     "ERR This node could not be elected: an election needs a quorum of its shard, even with \
      FORCE or TAKEOVER",
 );
@@ -51,7 +51,7 @@ pub(super) const FAILOVER: NodeCommand = NodeCommand::new(
 fn failover(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result<Outcome> {
     let cluster = cluster(cx)?;
     let is_forced = is_forced(&args)?;
-    if cluster.leads() {
+    if cluster.is_leader() {
         return Err(NOT_A_REPLICA);
     }
     if cluster.is_drained() {
@@ -65,10 +65,10 @@ fn failover(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result<O
         return Err(MASTER_UNKNOWN);
     }
     let (gateway, session) = (Rc::clone(cx.gateway), Rc::clone(cx.session));
-    Ok(Outcome::Later(Box::pin(async move {
+    Ok(Outcome::Async(Box::pin(async move {
         match leader {
-            Some(leader) if !is_forced => ask(&cluster, leader).await?,
-            _ => insist(&cluster).await?,
+            Some(leader) if !is_forced => request_transfer(&cluster, leader).await?,
+            _ => force_failover(&cluster).await?,
         }
         gateway.reply(&session, |reply| reply.simple("OK"));
         Ok(())
@@ -92,18 +92,18 @@ fn is_forced(args: &Args<'_>) -> Result<bool> {
 }
 
 /// Requests a leadership transfer, and campaigns if the leader is unknown or unresponsive.
-async fn insist(cluster: &Cluster) -> Result {
+async fn force_failover(cluster: &Cluster) -> Result {
     let end = Instant::now() + cluster.timing().quorum_timeout();
     let mut backoff = cluster.retry_backoff();
-    while !cluster.leads() {
+    while !cluster.is_leader() {
         if let Some(leader) = cluster.leader() {
-            match ask(cluster, leader).await {
+            match request_transfer(cluster, leader).await {
                 Err(error) if error == MASTER_DOWN => {}
                 answer => return answer,
             }
         }
         if Instant::now() >= end {
-            return Err(NO_MAJORITY);
+            return Err(NO_QUORUM);
         }
         cluster.campaign().await;
         sleep(backoff.next_delay()).await;
@@ -111,14 +111,14 @@ async fn insist(cluster: &Cluster) -> Result {
     Ok(())
 }
 
-async fn ask(cluster: &Cluster, leader: NodeId) -> Result {
-    match timeout(cluster.timing().failure_timeout(), cluster.ask_to_hand_over(leader)).await {
+async fn request_transfer(cluster: &Cluster, leader: NodeId) -> Result {
+    match timeout(cluster.timing().failure_timeout(), cluster.request_leadership(leader)).await {
         Ok(Ok(())) => Ok(()),
         Ok(Err(refusal)) if refusal.kind() == ErrorKind::PermissionDenied => {
             Err(CommandError::text(format!("ERR The master rejected the leadership transfer: {refusal}")))
         }
-        Ok(Err(problem)) => {
-            tracing::warn!(%leader, error = %problem, "failed to request a leadership transfer");
+        Ok(Err(error)) => {
+            tracing::warn!(%leader, error = %error, "failed to request a leadership transfer");
             Err(MASTER_DOWN)
         }
         Err(_) => Err(MASTER_DOWN),

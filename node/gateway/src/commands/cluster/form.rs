@@ -19,15 +19,15 @@ use super::{admin, cluster};
 use crate::gateway::Gateway;
 use crate::registry::{NodeCommand, NodeCx, Outcome};
 use crate::session::Session;
-use crate::waits::Pause;
+use crate::parking::Pause;
 
 /// Limit on how long clients are paused.
-const GATE: Duration = Duration::from_secs(30);
+const PAUSE_MAX: Duration = Duration::from_secs(30);
 /// How long to wait for writes in flight.
-const PATIENCE: Duration = Duration::from_secs(10);
-const LOOK: Duration = Duration::from_millis(2);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(2);
 /// How long a restart waits for the reply to be sent.
-const FAREWELL: Duration = Duration::from_secs(1);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(1);
 
 const BUSY: CommandError =
     CommandError::fixed("TRYAGAIN this node has writes in flight: send the plan again");
@@ -38,7 +38,7 @@ pub(super) const FORM: NodeCommand = NodeCommand::new(
         .differs("Not in Redis: `cluster-cli create` sends it.")
         .sub_args(&[string("plan")])
         .complexity("O(N) where N is the number of nodes in the plan"),
-    take_plan,
+    handle_form,
 );
 
 /// CLUSTER PLANKEY
@@ -47,7 +47,7 @@ pub(super) const PLANKEY: NodeCommand = NodeCommand::new(
         .differs(
             "Not in Redis: `cluster-cli` uses it to keep the plan confidential in transit.",
         ),
-    tell_plan_key,
+    plan_key,
 );
 
 /// CLUSTER SAVECONFIG
@@ -57,11 +57,11 @@ pub(super) const SAVECONFIG: NodeCommand = NodeCommand::new(
     save_config,
 );
 
-fn take_plan(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result<Outcome> {
+fn handle_form(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result<Outcome> {
     let plan = cluster(cx)?.plan_key().read(&args[2]);
-    let plan = plan.map_err(|problem| CommandError::text(format!("ERR {problem}")))?;
+    let plan = plan.map_err(|error| CommandError::text(format!("ERR {error}")))?;
     let (gateway, session) = (Rc::clone(cx.gateway), Rc::clone(cx.session));
-    Ok(Outcome::Later(Box::pin(async move {
+    Ok(Outcome::Async(Box::pin(async move {
         let formed = form(&gateway, plan).await?;
         gateway.reply(&session, |reply| reply.simple("OK"));
         if formed == PlanState::New {
@@ -71,7 +71,7 @@ fn take_plan(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result<
     })))
 }
 
-fn tell_plan_key(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
+fn plan_key(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
     reply.bulk(cluster(cx)?.plan_key().public().as_bytes());
     Ok(Outcome::Done)
 }
@@ -86,19 +86,19 @@ fn save_config(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Resu
 /// new, in which case it takes effect at the next restart.
 pub(super) async fn form(gateway: &Rc<Gateway>, plan: Plan) -> Result<PlanState> {
     let cluster = gateway.cluster();
-    if check(&cluster, &plan)? == PlanState::Taken {
-        return Ok(PlanState::Taken);
+    if check(&cluster, &plan)? == PlanState::AlreadyAccepted {
+        return Ok(PlanState::AlreadyAccepted);
     }
-    gateway.pause(Pause::All(Instant::now() + GATE));
-    let taken = take(gateway, &cluster, plan).await;
+    gateway.pause(Pause::All(Instant::now() + PAUSE_MAX));
+    let taken = accept_if_empty(gateway, &cluster, plan).await;
     if taken.is_err() {
         gateway.unpause();
     }
     taken
 }
 
-async fn take(gateway: &Gateway, cluster: &Cluster, plan: Plan) -> Result<PlanState> {
-    timeout(PATIENCE, drained(gateway)).await.map_err(|_| BUSY)?;
+async fn accept_if_empty(gateway: &Gateway, cluster: &Cluster, plan: Plan) -> Result<PlanState> {
+    timeout(DRAIN_TIMEOUT, wait_until_drained(gateway)).await.map_err(|_| BUSY)?;
     let key_count = gateway.shard.key_count();
     // The keys of a claimed node are preserved in `lost-writes/` at its restart.
     if key_count > 0 && !matches!(cluster.join_state(), JoinState::Claimed(_)) {
@@ -108,34 +108,34 @@ async fn take(gateway: &Gateway, cluster: &Cluster, plan: Plan) -> Result<PlanSt
         )));
     }
     // Another connection may have been faster.
-    if check(cluster, &plan)? == PlanState::Taken {
-        return Ok(PlanState::Taken);
+    if check(cluster, &plan)? == PlanState::AlreadyAccepted {
+        return Ok(PlanState::AlreadyAccepted);
     }
-    cluster.accept_plan(plan).map_err(|problem| {
-        if problem.is_in_doubt {
+    cluster.accept_plan(plan).map_err(|error| {
+        if error.is_in_doubt {
             gateway.stop(Exit::Failed);
         }
-        CommandError::text(format!("ERR {problem}"))
+        CommandError::text(format!("ERR {error}"))
     })?;
     Ok(PlanState::New)
 }
 
 fn check(cluster: &Cluster, plan: &Plan) -> Result<PlanState> {
-    cluster.check_plan(plan).map_err(|problem| CommandError::text(format!("ERR {problem}")))
+    cluster.check_plan(plan).map_err(|error| CommandError::text(format!("ERR {error}")))
 }
 
 /// Waits until no write is in flight and the data is loaded. A node that is still loading appears
 /// empty.
-async fn drained(gateway: &Gateway) {
-    while gateway.has_writes_under_way() || gateway.shard.loading.now(&gateway.shard).is_some() {
-        sleep(LOOK).await;
+async fn wait_until_drained(gateway: &Gateway) {
+    while gateway.has_writes_in_flight() || gateway.shard.loading.status(&gateway.shard).is_some() {
+        sleep(POLL_INTERVAL).await;
     }
 }
 
 impl Gateway {
     /// Whether a write has been accepted and is not answered yet.
-    fn has_writes_under_way(&self) -> bool {
-        !self.turn.borrow().is_empty() || self.pending.borrow().len() > 0
+    fn has_writes_in_flight(&self) -> bool {
+        !self.open_batch.borrow().is_empty() || self.pending.borrow().len() > 0
     }
 
     /// Restarts the node once the reply has been sent, or after [`REPLY_TIMEOUT`].
@@ -146,10 +146,10 @@ impl Gateway {
                 // The flusher sends the reply at the end of this event loop iteration.
                 tokio::task::yield_now().await;
                 while session.output_bytes() > 0 {
-                    sleep(LOOK).await;
+                    sleep(POLL_INTERVAL).await;
                 }
             };
-            let _ = timeout(FAREWELL, sent).await;
+            let _ = timeout(REPLY_TIMEOUT, sent).await;
             gateway.stop(Exit::Restart);
         });
     }

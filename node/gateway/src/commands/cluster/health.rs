@@ -20,7 +20,7 @@ pub(super) const HEALTH: NodeCommand = NodeCommand::new(
 fn health(cx: &mut NodeCx<'_>, _: Args<'_>, _: &mut Writer<'_>) -> Result<Outcome> {
     let cluster = cluster(cx)?;
     let (gateway, session) = (Rc::clone(cx.gateway), Rc::clone(cx.session));
-    Ok(Outcome::Later(Box::pin(async move {
+    Ok(Outcome::Async(Box::pin(async move {
         let health = gateway.with_service_state(cluster.probe_health().await);
         let json = serde_json::to_vec(&health).expect("the health report serializes to JSON");
         gateway.reply(&session, |reply| reply.bulk(&json));

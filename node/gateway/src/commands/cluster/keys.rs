@@ -8,7 +8,7 @@ use quoris_resp::{Writer, parse_i64};
 
 use super::{admin, cluster, spec};
 use crate::registry::{NodeCommand, NodeCx, Outcome};
-use crate::replies;
+use crate::node_error;
 
 const INVALID_SLOT: CommandError = CommandError::fixed("ERR Invalid slot");
 const SLOT_OUT_OF_RANGE: CommandError = CommandError::fixed("ERR Invalid or out of range slot");
@@ -83,9 +83,9 @@ fn get_keys_in_slot(
     let slot = slot(number).filter(|_| count >= 0).ok_or(INVALID_SLOT_OR_COUNT)?;
     let engine = cx.gateway.shard.engine.borrow();
     let database = engine.keyspace().database(cx.session.db.get());
-    let most = database.slot_len(slot).min(count as usize);
-    reply.array(most);
-    for entry in database.slot(slot).take(most) {
+    let limit = database.slot_len(slot).min(count as usize);
+    reply.array(limit);
+    for entry in database.slot(slot).take(limit) {
         reply.bulk(entry.key());
     }
     Ok(Outcome::Done)
@@ -99,18 +99,18 @@ fn flush_slot(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result
     }
     let slot = parse_i64(&args[2]).and_then(slot).ok_or(SLOT_OUT_OF_RANGE)?;
     check_flush_mode(&args, 3)?;
-    let (leads, is_encrypted) = (cx.gateway.shard.leads(), cx.session.is_encrypted.get());
-    match cx.gateway.routes().decide(slot, leads, false, is_encrypted) {
-        Route::Local if leads && cx.gateway.shard.engine_version() < version::FAITHFUL => {
-            Err(version::NOT_YET)
+    let (is_leader, is_encrypted) = (cx.gateway.shard.is_leader(), cx.session.is_encrypted.get());
+    match cx.gateway.routes().decide(slot, is_leader, false, is_encrypted) {
+        Route::Local if is_leader && cx.gateway.shard.engine_version() < version::VALKEY_9_1_COMPAT => {
+            Err(version::UPGRADE_PENDING)
         }
-        Route::Local if leads => {
+        Route::Local if is_leader => {
             let words = [b"quoris.flushslot".to_vec(), slot.number().to_string().into_bytes()];
             Ok(Outcome::Write(words.into()))
         }
-        Route::Moved { host, port } => Err(replies::moved(slot.number(), &host, port)),
-        Route::Down(why) => Err(CommandError::text(why)),
-        Route::Local | Route::LeaderUnknown => Err(replies::CLUSTER_DOWN),
+        Route::Moved { host, port } => Err(node_error::moved(slot.number(), &host, port)),
+        Route::Down(reason) => Err(CommandError::text(reason)),
+        Route::Local | Route::LeaderUnknown => Err(node_error::CLUSTER_DOWN),
     }
 }
 

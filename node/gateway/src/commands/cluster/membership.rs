@@ -9,7 +9,7 @@
 use std::rc::Rc;
 use std::time::Duration;
 
-use quoris_cluster::{JoinState, NotForgotten, Place, PlanState};
+use quoris_cluster::{JoinState, ForgetError, ShardChoice, PlanState};
 use quoris_engine::spec::{integer, one_of, string, token};
 use quoris_engine::{Args, CommandError, Result, error};
 use quoris_resp::{Reply, Writer};
@@ -22,16 +22,16 @@ use crate::gateway::Gateway;
 use crate::migrate::Target;
 use crate::registry::{NodeCommand, NodeCx, Outcome};
 
-const LOOK: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 const NOT_MYSELF: CommandError =
     CommandError::fixed("ERR I tried hard but I can't forget myself...");
 const HOLDS_KEYS: CommandError =
     CommandError::fixed("ERR CLUSTER RESET can't be called with master nodes containing keys");
-const STAYS: CommandError = CommandError::fixed(
+const STILL_A_MEMBER: CommandError = CommandError::fixed(
     "ERR this node is still a cluster member: first send CLUSTER FORGET to another node",
 );
-const NEEDED: CommandError = CommandError::fixed(
+const NOT_RELEASED: CommandError = CommandError::fixed(
     "TRYAGAIN the cluster has not finished removing this node, or is not responding",
 );
 const NOT_EMPTY: CommandError =
@@ -105,9 +105,9 @@ pub(super) const CLAIM: NodeCommand = NodeCommand::new(
 
 fn claim(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
     let id = String::from_utf8_lossy(&args[2]).parse();
-    let id = id.map_err(|problem| refused(format!("Invalid cluster: {problem}")))?;
+    let id = id.map_err(|error| to_command_error(format!("Invalid cluster: {error}")))?;
     if args.try_get(4) != Some(cx.gateway.identity.node.as_bytes()) {
-        cluster(cx)?.claim(id).map_err(refused)?;
+        cluster(cx)?.claim(id).map_err(to_command_error)?;
     }
     reply.ok();
     Ok(Outcome::Done)
@@ -125,12 +125,12 @@ fn successor(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result<
     let cluster = cluster(cx)?;
     let id = |at: usize| {
         let id = String::from_utf8_lossy(&args[at]).parse::<NodeId>();
-        id.map_err(|problem| refused(format!("Invalid node: {problem}")))
+        id.map_err(|error| to_command_error(format!("Invalid node: {error}")))
     };
     let (node, successor) = (id(2)?, id(3)?);
     let (gateway, session) = (Rc::clone(cx.gateway), Rc::clone(cx.session));
-    Ok(Outcome::Later(Box::pin(async move {
-        cluster.set_successor(node, successor).await.map_err(refused)?;
+    Ok(Outcome::Async(Box::pin(async move {
+        cluster.set_successor(node, successor).await.map_err(to_command_error)?;
         gateway.reply(&session, |reply| reply.simple("OK"));
         Ok(())
     })))
@@ -161,7 +161,7 @@ fn departures(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Resul
             ("shard", node.shard.to_string()),
             ("shard-position", shard_position.to_string()),
             ("successor", successor.map(|id| id.to_string()).unwrap_or_default()),
-            ("raft-member", u8::from(cluster.may_count_on(node.id.raft_id())).to_string()),
+            ("raft-member", u8::from(cluster.may_have_member(node.id.raft_id())).to_string()),
         ];
         reply.map(fields.len());
         for (name, value) in fields {
@@ -173,28 +173,28 @@ fn departures(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Resul
 }
 
 /// The arguments of `CLUSTER INVITE`.
-struct Newcomer {
+struct InviteRequest {
     id: NodeId,
     address: Address,
-    place: Option<Place>,
+    placement: Option<ShardChoice>,
     /// The public key with which to encrypt the plan.
     key: Option<String>,
 }
 
 fn invite(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result<Outcome> {
     let cluster = cluster(cx)?;
-    let Newcomer { id, address, place, key } = newcomer(&args, cx.gateway)?;
+    let InviteRequest { id, address, placement: place, key } = parse_invite(&args, cx.gateway)?;
     let (gateway, session) = (Rc::clone(cx.gateway), Rc::clone(cx.session));
-    Ok(Outcome::Later(Box::pin(async move {
+    Ok(Outcome::Async(Box::pin(async move {
         let local = session.local.ip().to_canonical().to_string();
         let seed = gateway.identity.hash_seed;
-        let place = place.unwrap_or(Place::Smallest);
-        let plan = cluster.invite((id, address), place, local, seed).await.map_err(refused)?;
+        let placement = place.unwrap_or(ShardChoice::Smallest);
+        let plan = cluster.invite((id, address), placement, local, seed).await.map_err(to_command_error)?;
         let text = match key {
             None => plan.to_json(),
             Some(key) => {
                 let sealed = plan.sealed(&key, gateway.entropy.next_key());
-                sealed.ok_or_else(|| refused("Invalid key: expected the reply of CLUSTER PLANKEY"))?
+                sealed.ok_or_else(|| to_command_error("Invalid key: expected the reply of CLUSTER PLANKEY"))?
             }
         };
         gateway.reply(&session, |reply| reply.bulk(text.as_bytes()));
@@ -202,7 +202,7 @@ fn invite(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result<Out
     })))
 }
 
-fn newcomer(args: &Args<'_>, gateway: &Gateway) -> Result<Newcomer> {
+fn parse_invite(args: &Args<'_>, gateway: &Gateway) -> Result<InviteRequest> {
     let text = |at: usize| String::from_utf8_lossy(&args[at]).into_owned();
     // The plain client port may be 0 for a node that only accepts TLS.
     let has_tls = args.from(6).any(|word| word.eq_ignore_ascii_case(b"tlsport"));
@@ -212,20 +212,20 @@ fn newcomer(args: &Args<'_>, gateway: &Gateway) -> Result<Newcomer> {
             CommandError::text(format!("ERR Invalid TCP port specified: {}", text(at)))
         })
     };
-    let id = text(2).parse().map_err(|problem| refused(format!("Invalid node: {problem}")))?;
+    let id = text(2).parse().map_err(|error| to_command_error(format!("Invalid node: {error}")))?;
     let mut address =
         Address { host: text(3), port: port(4)?, bus_port: port(5)?, ..Address::default() };
-    let (mut place, mut key, mut at) = (None, None, 6);
+    let (mut placement, mut key, mut at) = (None, None, 6);
     while at < args.len() {
         let is = |option: &str| args[at].eq_ignore_ascii_case(option.as_bytes());
         let value = || args.try_get(at + 1).map(|_| text(at + 1)).ok_or(error::SYNTAX);
-        if is("newshard") && place.is_none() {
-            place = Some(Place::New(ShardId::new(gateway.entropy.next_id())));
+        if is("newshard") && placement.is_none() {
+            placement = Some(ShardChoice::New(ShardId::new(gateway.entropy.next_id())));
             at += 1;
-        } else if is("shard") && place.is_none() {
+        } else if is("shard") && placement.is_none() {
             let shard = value()?.parse();
-            place = Some(Place::Shard(
-                shard.map_err(|problem| refused(format!("Invalid shard: {problem}")))?,
+            placement = Some(ShardChoice::Shard(
+                shard.map_err(|error| to_command_error(format!("Invalid shard: {error}")))?,
             ));
             at += 2;
         } else if is("tlsport") && address.tls_port == 0 {
@@ -242,12 +242,12 @@ fn newcomer(args: &Args<'_>, gateway: &Gateway) -> Result<Newcomer> {
             return Err(error::SYNTAX);
         }
     }
-    address.check().map_err(refused)?;
-    Ok(Newcomer { id, address, place, key })
+    address.check().map_err(to_command_error)?;
+    Ok(InviteRequest { id, address, placement, key })
 }
 
-fn refused(problem: impl std::fmt::Display) -> CommandError {
-    CommandError::text(format!("ERR {problem}"))
+fn to_command_error(error: impl std::fmt::Display) -> CommandError {
+    CommandError::text(format!("ERR {error}"))
 }
 
 fn meet(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result<Outcome> {
@@ -255,21 +255,21 @@ fn meet(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result<Outco
     let text = |at: usize| String::from_utf8_lossy(&args[at]).into_owned();
     let number = |at: usize| quoris_resp::parse_i64(&args[at]);
     let Some(port) = number(3) else {
-        return Err(refused(format!("Invalid TCP base port specified: {}", text(3))));
+        return Err(to_command_error(format!("Invalid TCP base port specified: {}", text(3))));
     };
     if args.len() > 4 && number(4).is_none() {
-        return Err(refused(format!("Invalid TCP bus port specified: {}", text(4))));
+        return Err(to_command_error(format!("Invalid TCP bus port specified: {}", text(4))));
     }
     let host = text(2);
     let ip = host.parse::<std::net::IpAddr>().ok();
     let Some((ip, port)) = ip.zip(u16::try_from(port).ok().filter(|port| *port != 0)) else {
-        return Err(refused(format!("Invalid node address specified: {host}:{port}")));
+        return Err(to_command_error(format!("Invalid node address specified: {host}:{port}")));
     };
     let (gateway, session) = (Rc::clone(cx.gateway), Rc::clone(cx.session));
-    if !cluster.formation().is_alone() || !cluster.is_alone() {
+    if !cluster.formation().is_standalone() || !cluster.is_single_node() {
         let bus_port = if args.len() > 4 { number(4) } else { Some(i64::from(port) + 10_000) };
         let bus_port = bus_port.and_then(|port| u16::try_from(port).ok()).ok_or(NOT_ALONE)?;
-        return Ok(Outcome::Later(Box::pin(async move {
+        return Ok(Outcome::Async(Box::pin(async move {
             if !gateway.cluster().reconnect_at((ip, bus_port).into()).await {
                 return Err(NOT_ALONE);
             }
@@ -282,9 +282,9 @@ fn meet(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result<Outco
         return Err(NOT_EMPTY);
     }
     let host = if host.contains(':') { format!("[{host}]") } else { host };
-    Ok(Outcome::Later(Box::pin(async move {
+    Ok(Outcome::Async(Box::pin(async move {
         let local = session.local.ip().to_canonical().to_string();
-        let plan = ask_for_invitation(&gateway, format!("{host}:{port}"), local).await?;
+        let plan = request_invitation(&gateway, format!("{host}:{port}"), local).await?;
         let formed = form(&gateway, plan).await?;
         gateway.reply(&session, |reply| reply.simple("OK"));
         if formed == PlanState::New {
@@ -296,12 +296,12 @@ fn meet(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result<Outco
 
 /// Asks the member at `address` to invite this node. `local` is the fallback for this node's
 /// announced host.
-async fn ask_for_invitation(gateway: &Gateway, of: String, local: String) -> Result<Plan> {
+async fn request_invitation(gateway: &Gateway, address: String, local: String) -> Result<Plan> {
     // The nodes of a cluster usually share one password.
     let password = gateway.config.borrow().requirepass().map(|word| word.as_bytes().to_vec());
     let login: Vec<_> = password.into_iter().collect();
     let limit = gateway.cluster().timing().membership_timeout();
-    let mut peer = Target::connect(&gateway.dial, of, limit, &login).await?;
+    let mut peer = Target::connect(&gateway.dial, address, limit, &login).await?;
     let cluster = gateway.cluster();
     let own = cluster.options().address.to_address();
     let host = if own.host.is_empty() { local } else { own.host };
@@ -318,25 +318,25 @@ async fn ask_for_invitation(gateway: &Gateway, of: String, local: String) -> Res
     let key = cluster.plan_key().public();
     words.extend(["KEY", &key]);
     let words: Vec<_> = words.into_iter().map(str::as_bytes).collect();
-    let answer = peer.ask(&words).await?;
-    let problem = answer.as_error().map(|text| text.trim_start_matches("ERR ").to_owned());
-    match (problem, answer) {
-        (Some(problem), _) => Err(refused(problem)),
-        (None, Reply::Bulk(text)) => cluster.plan_key().read(&text).map_err(refused),
-        (None, _) => Err(refused("the other node did not reply with an invitation")),
+    let response = peer.call(&words).await?;
+    let error = response.as_error().map(|text| text.trim_start_matches("ERR ").to_owned());
+    match (error, response) {
+        (Some(error), _) => Err(to_command_error(error)),
+        (None, Reply::Bulk(text)) => cluster.plan_key().read(&text).map_err(to_command_error),
+        (None, _) => Err(to_command_error("the other node did not reply with an invitation")),
     }
 }
 
 fn forget(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result<Outcome> {
     let cluster = cluster(cx)?;
     let text = String::from_utf8_lossy(&args[2]).into_owned();
-    let id: NodeId = text.parse().map_err(|_| refused(NotForgotten::Unknown(text)))?;
+    let id: NodeId = text.parse().map_err(|_| to_command_error(ForgetError::Unknown(text)))?;
     if id == cluster.formation().me() {
         return Err(NOT_MYSELF);
     }
     let (gateway, session) = (Rc::clone(cx.gateway), Rc::clone(cx.session));
-    Ok(Outcome::Later(Box::pin(async move {
-        cluster.forget(id).await.map_err(refused)?;
+    Ok(Outcome::Async(Box::pin(async move {
+        cluster.forget(id).await.map_err(to_command_error)?;
         gateway.reply(&session, |reply| reply.simple("OK"));
         Ok(())
     })))
@@ -347,7 +347,7 @@ fn reset(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<
     let is = |word: &[u8], option: &str| word.eq_ignore_ascii_case(option.as_bytes());
     if args.len() > 3 {
         let word = String::from_utf8_lossy(&args[1]);
-        return Err(refused(format!(
+        return Err(to_command_error(format!(
             "unknown subcommand or wrong number of arguments for '{word}'. Try CLUSTER HELP."
         )));
     }
@@ -355,11 +355,11 @@ fn reset(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<
         return Err(error::SYNTAX);
     }
     if matches!(cluster.join_state(), JoinState::Claimed(_)) {
-        cluster.release_claim().map_err(refused)?;
+        cluster.release_claim().map_err(to_command_error)?;
         reply.ok();
         return Ok(Outcome::Done);
     }
-    if cluster.formation().is_alone() && cluster.is_alone() && !cluster.is_removed() {
+    if cluster.formation().is_standalone() && cluster.is_single_node() && !cluster.is_removed() {
         // A standalone node is already in the state that a reset produces.
         if cx.gateway.shard.key_count() > 0 {
             return Err(HOLDS_KEYS);
@@ -368,24 +368,24 @@ fn reset(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<
         return Ok(Outcome::Done);
     }
     let (gateway, session) = (Rc::clone(cx.gateway), Rc::clone(cx.session));
-    Ok(Outcome::Later(Box::pin(async move {
-        if !comes_true(cluster.timing().ping_interval() * 3, || cluster.is_removed()).await {
-            return Err(STAYS);
+    Ok(Outcome::Async(Box::pin(async move {
+        if !wait_until(cluster.timing().ping_interval() * 3, || cluster.is_removed()).await {
+            return Err(STILL_A_MEMBER);
         }
-        if !comes_true(cluster.timing().membership_timeout(), || cluster.is_released()).await {
-            return Err(NEEDED);
+        if !wait_until(cluster.timing().membership_timeout(), || cluster.can_reset()).await {
+            return Err(NOT_RELEASED);
         }
-        cluster.leave().map_err(refused)?;
+        cluster.schedule_reset().map_err(to_command_error)?;
         gateway.reply(&session, |reply| reply.simple("OK"));
         gateway.restart_after_reply(&session);
         Ok(())
     })))
 }
 
-async fn comes_true(patience: Duration, is_true: impl Fn() -> bool) -> bool {
-    let end = Instant::now() + patience;
+async fn wait_until(timeout: Duration, is_true: impl Fn() -> bool) -> bool {
+    let end = Instant::now() + timeout;
     while !is_true() && Instant::now() < end {
-        sleep(LOOK).await;
+        sleep(POLL_INTERVAL).await;
     }
     is_true()
 }
@@ -395,7 +395,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn requests_are_counted_as_in_redis() {
+    fn arities_match_redis() {
         let table = [(&INVITE, -6), (&MEET, -4), (&FORGET, 3), (&RESET, -2)];
         for (command, arity) in table {
             let spec = &command.command.spec;

@@ -10,7 +10,7 @@ use quoris_engine::spec::{Arg, block, integer, one_of, string, token};
 use quoris_engine::{Args, CommandError, Result, error};
 use quoris_resp::{Writer, parse_i64};
 use quoris_topology::format::Liveness;
-use quoris_topology::migration::{Order, Step};
+use quoris_topology::migration::{MigrationSpec, Step};
 use quoris_topology::{Change, JobId, NodeId, SLOT_COUNT, ShardId, SlotRange, Topology};
 use tokio::time::{Instant, sleep};
 
@@ -18,7 +18,7 @@ use super::{admin, cluster};
 use crate::gateway::Gateway;
 use crate::registry::{NodeCommand, NodeCx, Outcome};
 
-const NO_AGREEMENT: CommandError = CommandError::fixed(
+const TOPOLOGY_UNAVAILABLE: CommandError = CommandError::fixed(
     "CLUSTERDOWN the topology group cannot commit changes at the moment",
 );
 const NO_RANGES: CommandError = CommandError::fixed("ERR No slot ranges specified");
@@ -81,7 +81,7 @@ pub(super) const MIGRATION: NodeCommand = NodeCommand::new(
 );
 
 /// The slots that a client wants migrated, and their target shard.
-struct Wish {
+struct MigrationRequest {
     slots: Vec<SlotRange>,
     to: ShardId,
 }
@@ -89,7 +89,7 @@ struct Wish {
 fn migrate_slots(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result<Outcome> {
     let cluster = cluster(cx)?;
     let topology = cluster.topology();
-    let (mut at, mut wishes) = (2, Vec::new());
+    let (mut at, mut requests) = (2, Vec::new());
     while at < args.len() {
         if !args[at].eq_ignore_ascii_case(b"slotsrange") {
             return Err(error::SYNTAX);
@@ -97,11 +97,11 @@ fn migrate_slots(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Res
         let (slots, end) = ranges(&args, at + 1)?;
         let is_node = args.try_get(end).is_some_and(|word| word.eq_ignore_ascii_case(b"node"));
         let node = args.try_get(end + 1).filter(|_| is_node).ok_or(error::SYNTAX)?;
-        wishes.push(Wish { slots, to: shard_of(&topology, node)? });
+        requests.push(MigrationRequest { slots, to: shard_of(&topology, node)? });
         at = end + 2;
     }
-    let orders = orders(cx.gateway, &topology, &wishes)?;
-    begin(cx, orders, |reply| reply.simple("OK"))
+    let orders = plan_jobs(cx.gateway, &topology, &requests)?;
+    start_jobs(cx, orders, |reply| reply.simple("OK"))
 }
 
 fn cancel_slot_migrations(cx: &mut NodeCx<'_>, _: Args<'_>, _: &mut Writer<'_>) -> Result<Outcome> {
@@ -144,8 +144,8 @@ fn migration(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Res
     } else if is(2, "pause") || is(2, "resume") {
         let step = if is(2, "pause") { Step::Pause } else { Step::Resume };
         let (gateway, session) = (cx.gateway.clone(), cx.session.clone());
-        Ok(Outcome::Later(Box::pin(async move {
-            agree(&cluster, &cluster.step(id, step)).await?;
+        Ok(Outcome::Async(Box::pin(async move {
+            commit_change(&cluster, &cluster.migration_step(id, step)).await?;
             gateway.reply(&session, |reply| reply.simple("OK"));
             Ok(())
         })))
@@ -163,16 +163,16 @@ fn import(cx: &mut NodeCx<'_>, args: &Args<'_>) -> Result<Outcome> {
     let (topology, to) = (cluster.topology(), cluster.formation().shard().id);
     for slot in slots.iter().flat_map(|range| range.slots()) {
         let owner = topology.shard_of(slot).map(|shard| shard.id);
-        let problem = match owner {
+        let error = match owner {
             Some(owner) if owner == to => "this node is already the owner of the slot",
             Some(_) => continue,
             None => "slot has no owner",
         };
-        return Err(CommandError::text(format!("ERR {problem}: {slot}")));
+        return Err(CommandError::text(format!("ERR {error}: {slot}")));
     }
-    let orders = orders(cx.gateway, &topology, &[Wish { slots, to }])?;
-    let [Order { id, .. }] = orders[..] else { return Err(MANY_SOURCES) };
-    begin(cx, orders, move |reply| reply.bulk(id.to_string().as_bytes()))
+    let orders = plan_jobs(cx.gateway, &topology, &[MigrationRequest { slots, to }])?;
+    let [MigrationSpec { id, .. }] = orders[..] else { return Err(MANY_SOURCES) };
+    start_jobs(cx, orders, move |reply| reply.bulk(id.to_string().as_bytes()))
 }
 
 /// Parses pairs of slot numbers up to the first non-numeric argument, and returns that argument's
@@ -195,7 +195,7 @@ fn ranges(args: &Args<'_>, from: usize) -> Result<(Vec<SlotRange>, usize)> {
         let overlaps =
             |other: &&SlotRange| other.start() <= range.end() && range.start() <= other.end();
         if let Some(other) = ranges.iter().find(overlaps) {
-            let (other, range) = (bounds(*other), bounds(range));
+            let (other, range) = (format_range(*other), format_range(range));
             return Err(CommandError::text(format!(
                 "ERR Slot range {range} overlaps with previous range {other}"
             )));
@@ -207,7 +207,7 @@ fn ranges(args: &Args<'_>, from: usize) -> Result<(Vec<SlotRange>, usize)> {
 }
 
 /// Formats a range as `start-end`, even for a single slot, as Valkey does.
-pub(super) fn bounds(range: SlotRange) -> String {
+pub(super) fn format_range(range: SlotRange) -> String {
     format!("{}-{}", range.start(), range.end())
 }
 
@@ -222,16 +222,16 @@ fn shard_of(topology: &Topology, word: &[u8]) -> Result<ShardId> {
 }
 
 /// Splits the requests into one job per request and source shard.
-fn orders(gateway: &Gateway, topology: &Topology, wishes: &[Wish]) -> Result<Vec<Order>> {
+fn plan_jobs(gateway: &Gateway, topology: &Topology, requests: &[MigrationRequest]) -> Result<Vec<MigrationSpec>> {
     let mut seen = vec![false; usize::from(SLOT_COUNT)];
-    let mut orders: Vec<Order> = Vec::new();
-    for Wish { slots, to } in wishes {
+    let mut orders: Vec<MigrationSpec> = Vec::new();
+    for MigrationRequest { slots, to } in requests {
         let first = orders.len();
         for slot in slots.iter().flat_map(|range| range.slots()) {
             if std::mem::replace(&mut seen[usize::from(slot.get())], true) {
                 return Err(OVERLAP);
             }
-            let refused = |problem: &str| CommandError::text(format!("ERR Slot {slot} {problem}"));
+            let refused = |error: &str| CommandError::text(format!("ERR Slot {slot} {error}"));
             let from = topology.shard_of(slot).ok_or_else(|| refused("has no node served"))?.id;
             if from == *to {
                 return Err(refused("is already served by the target shard"));
@@ -242,7 +242,7 @@ fn orders(gateway: &Gateway, topology: &Topology, wishes: &[Wish]) -> Result<Vec
             let order = orders[first..].iter().position(|order| order.from == from);
             let order = order.map_or_else(
                 || {
-                    orders.push(Order { id: draw(gateway), slots: Vec::new(), from, to: *to });
+                    orders.push(MigrationSpec { id: random_job_id(gateway), slots: Vec::new(), from, to: *to });
                     orders.len() - 1
                 },
                 |at| first + at,
@@ -251,8 +251,8 @@ fn orders(gateway: &Gateway, topology: &Topology, wishes: &[Wish]) -> Result<Vec
         }
     }
     for order in &orders {
-        check_led(&gateway.cluster(), order.from, "source")?;
-        check_led(&gateway.cluster(), order.to, "target")?;
+        check_has_leader(&gateway.cluster(), order.from, "source")?;
+        check_has_leader(&gateway.cluster(), order.to, "target")?;
     }
     Ok(orders)
 }
@@ -266,15 +266,15 @@ fn append(ranges: &mut Vec<SlotRange>, slot: quoris_topology::Slot) {
 }
 
 /// Fails if the shard has no live leader.
-fn check_led(cluster: &Cluster, shard: ShardId, side: &str) -> Result {
-    let is_there = |leader: &NodeId| cluster.health_of(*leader).liveness != Liveness::Failed;
-    if cluster.leader_of(shard).is_some_and(|leader| is_there(&leader)) {
+fn check_has_leader(cluster: &Cluster, shard: ShardId, side: &str) -> Result {
+    let is_alive = |leader: &NodeId| cluster.health_of(*leader).liveness != Liveness::Failed;
+    if cluster.leader_of(shard).is_some_and(|leader| is_alive(&leader)) {
         return Ok(());
     }
     Err(CommandError::text(format!("CLUSTERDOWN the {side}, shard {shard}, has no leader now")))
 }
 
-fn draw(gateway: &Gateway) -> JobId {
+fn random_job_id(gateway: &Gateway) -> JobId {
     let mut bytes = [0; 20];
     for part in bytes.chunks_mut(8) {
         part.copy_from_slice(&gateway.entropy.next_u64().to_be_bytes()[..part.len()]);
@@ -283,16 +283,16 @@ fn draw(gateway: &Gateway) -> JobId {
 }
 
 /// Starts all jobs atomically.
-fn begin(
+fn start_jobs(
     cx: &NodeCx<'_>,
-    orders: Vec<Order>,
+    orders: Vec<MigrationSpec>,
     answer: impl Fn(&mut Writer<'_>) + 'static,
 ) -> Result<Outcome> {
     let (cluster, gateway, session) = (cluster(cx)?, cx.gateway.clone(), cx.session.clone());
-    Ok(Outcome::Later(Box::pin(async move {
+    Ok(Outcome::Async(Box::pin(async move {
         let last = orders.last().map(|order| order.id);
         let at_ms = gateway.clock.unix_ms();
-        agree(&cluster, &Change::StartMigrations { orders, at_ms }).await?;
+        commit_change(&cluster, &Change::StartMigrations { orders, at_ms }).await?;
         // Wait for the local topology to catch up, so that the client's next command sees the jobs.
         let until = Instant::now() + cluster.timing().quorum_timeout();
         while last.is_some_and(|id| cluster.topology().migration(id).is_none())
@@ -318,11 +318,11 @@ fn cancel(
     answer: impl Fn(&mut Writer<'_>, usize) + 'static,
 ) -> Result<Outcome> {
     let (cluster, gateway, session) = (cluster(cx)?, cx.gateway.clone(), cx.session.clone());
-    Ok(Outcome::Later(Box::pin(async move {
+    Ok(Outcome::Async(Box::pin(async move {
         let (mut count, is_one) = (0, jobs.len() == 1);
         for id in jobs {
             let step = Step::Cancel { reason: String::new() };
-            match agree(&cluster, &cluster.step(id, step)).await {
+            match commit_change(&cluster, &cluster.migration_step(id, step)).await {
                 Ok(()) => count += 1,
                 Err(error) if is_one || error.code() == "CLUSTERDOWN" => return Err(error),
                 Err(_) => {}
@@ -334,7 +334,7 @@ fn cancel(
 }
 
 /// Proposes an idempotent change to the topology group, retrying until the quorum timeout.
-async fn agree(cluster: &Cluster, change: &Change) -> Result {
+async fn commit_change(cluster: &Cluster, change: &Change) -> Result {
     let until = Instant::now() + cluster.timing().quorum_timeout();
     let mut backoff = cluster.retry_backoff();
     loop {
@@ -344,7 +344,7 @@ async fn agree(cluster: &Cluster, change: &Change) -> Result {
                 let reason = String::from_utf8_lossy(&reason);
                 return Err(CommandError::text(format!("ERR {reason}")));
             }
-            Err(_) if Instant::now() >= until => return Err(NO_AGREEMENT),
+            Err(_) if Instant::now() >= until => return Err(TOPOLOGY_UNAVAILABLE),
             Err(_) => sleep(backoff.next_delay()).await,
         }
     }

@@ -1,12 +1,12 @@
 //! Status replies for slot migrations, available on every node.
 
-use quoris_cluster::{Cluster, Progress};
+use quoris_cluster::{Cluster, MigrationProgress};
 use quoris_engine::{Args, Result};
 use quoris_resp::Writer;
 use quoris_topology::migration::Phase;
 use quoris_topology::{JobId, Migration, SlotRange};
 
-use super::migrate::bounds;
+use super::migrate::format_range;
 use super::{admin, cluster};
 use crate::registry::{NodeCommand, NodeCx, Outcome};
 
@@ -66,7 +66,7 @@ fn joined(slots: &[SlotRange], show: impl Fn(SlotRange) -> String) -> String {
 }
 
 /// Returns the progress of the job's current attempt, which is not part of the topology.
-fn progress(cluster: &Cluster, job: &Migration) -> Progress {
+fn progress(cluster: &Cluster, job: &Migration) -> MigrationProgress {
     let known = cluster.progress_of(job.id).filter(|known| known.attempt == job.attempt);
     let mut progress = known.unwrap_or_default();
     if job.phase == Phase::Moved {
@@ -76,7 +76,7 @@ fn progress(cluster: &Cluster, job: &Migration) -> Progress {
     progress
 }
 
-fn state(job: &Migration, progress: &Progress) -> &'static str {
+fn state(job: &Migration, progress: &MigrationProgress) -> &'static str {
     match job.phase {
         Phase::Moved => "moved",
         Phase::Cancelled => "cancelled",
@@ -86,7 +86,7 @@ fn state(job: &Migration, progress: &Progress) -> &'static str {
     }
 }
 
-fn last_error(job: &Migration, progress: &Progress) -> String {
+fn last_error(job: &Migration, progress: &MigrationProgress) -> String {
     let is_open = !job.is_decided() && !progress.problem.is_empty();
     if is_open { progress.problem.clone() } else { job.reason.clone() }
 }
@@ -144,7 +144,7 @@ fn get_slot_migrations(
             &vec![
                 ("name", text(&job.id)),
                 ("operation", text(&if is_import { "IMPORT" } else { "EXPORT" })),
-                ("slot_ranges", text(&joined(&job.slots, bounds))),
+                ("slot_ranges", text(&joined(&job.slots, format_range))),
                 ("target_node", text(&target)),
                 ("source_node", text(&source)),
                 ("create_time", Value::Number(job.started_ms / 1000)),

@@ -15,7 +15,7 @@ mod keys;
 mod membership;
 mod migrate;
 mod migrations;
-mod refused;
+mod unsupported;
 mod slot_stats;
 mod time;
 mod verify;
@@ -28,10 +28,10 @@ use quoris_engine::spec::{Flags, Group, Spec};
 use quoris_engine::{Args, Result};
 use quoris_resp::Writer;
 
-pub(crate) use self::backup::Copying;
+pub(crate) use self::backup::BackupTransfer;
 pub(crate) use self::views::state;
 use crate::registry::{NodeCommand, NodeCx, Outcome};
-use crate::{replies, subcommands};
+use crate::{node_error, subcommands};
 
 pub const COMMANDS: &[NodeCommand] = &[CLUSTER];
 
@@ -78,15 +78,15 @@ subcommands!(SUBCOMMANDS: 52 = [
     membership::SUCCESSOR,
     membership::DEPARTURES,
     time::RESETTIME,
-    refused::ADDSLOTS,
-    refused::ADDSLOTSRANGE,
-    refused::DELSLOTS,
-    refused::DELSLOTSRANGE,
-    refused::FLUSHSLOTS,
-    refused::SETSLOT,
-    refused::SET_CONFIG_EPOCH,
-    refused::BUMPEPOCH,
-    refused::REPLICATE,
+    unsupported::ADDSLOTS,
+    unsupported::ADDSLOTSRANGE,
+    unsupported::DELSLOTS,
+    unsupported::DELSLOTSRANGE,
+    unsupported::FLUSHSLOTS,
+    unsupported::SETSLOT,
+    unsupported::SET_CONFIG_EPOCH,
+    unsupported::BUMPEPOCH,
+    unsupported::REPLICATE,
     migrate::MIGRATESLOTS,
     migrations::GETSLOTMIGRATIONS,
     migrate::CANCELSLOTMIGRATIONS,
@@ -114,7 +114,7 @@ const fn admin(name: &'static str, since: &'static str, summary: &'static str) -
 /// Returns the cluster handle, or an error with `cluster-enabled no`.
 fn cluster(cx: &NodeCx<'_>) -> Result<Rc<Cluster>> {
     let cluster = cx.gateway.cluster();
-    if cluster.options().is_enabled { Ok(cluster) } else { Err(replies::CLUSTER_DISABLED) }
+    if cluster.options().is_enabled { Ok(cluster) } else { Err(node_error::CLUSTER_DISABLED) }
 }
 
 /// CLUSTER HELP

@@ -10,17 +10,17 @@ use quoris_resp::{Writer, parse_i64};
 
 use super::{cluster, spec};
 use crate::gateway::Gateway;
-use crate::observe::slots::SlotUse;
+use crate::observe::slots::ResourceUsage;
 use crate::registry::{NodeCommand, NodeCx, Outcome};
 
 /// Number of keys whose memory is measured for one reply. Beyond that, each slot's usage is
 /// extrapolated from a sample.
-const WEIGHED: usize = 100_000;
+const SAMPLED_KEYS_MAX: usize = 100_000;
 
 const INVALID_SLOT: CommandError = CommandError::fixed("ERR Invalid or out of range slot");
 const UNKNOWN_METRIC: CommandError =
     CommandError::fixed("ERR Unrecognized sort metric for ORDERBY.");
-const TWICE: CommandError =
+const DUPLICATE_FILTER: CommandError =
     CommandError::fixed("ERR Multiple filters of the same type are disallowed.");
 const INVALID_LIMIT: CommandError =
     CommandError::fixed("ERR Limit has to lie in between 1 and 16384 (maximum number of slots).");
@@ -73,8 +73,8 @@ impl Metric {
 
     /// Returns the available metrics. Without `cluster-slot-stats-enabled` that is only the key
     /// count.
-    fn known(gateway: &Gateway) -> &'static [Self] {
-        if gateway.observe.slots.is_on() { &Self::ALL } else { &Self::ALL[..1] }
+    fn available(gateway: &Gateway) -> &'static [Self] {
+        if gateway.instruments.slots.is_on() { &Self::ALL } else { &Self::ALL[..1] }
     }
 
     fn name(self) -> &'static str {
@@ -88,14 +88,14 @@ impl Metric {
     }
 
     /// Returns the value for one slot, measuring at most `sample_size` keys per database.
-    fn of(self, gateway: &Gateway, slot: Slot, share: usize) -> u64 {
-        let SlotUse { time, bytes_in, bytes_out } = gateway.observe.slots.of(slot);
+    fn of(self, gateway: &Gateway, slot: Slot, sample_size: usize) -> u64 {
+        let ResourceUsage { time, bytes_in, bytes_out } = gateway.instruments.slots.of(slot);
         match self {
             Metric::KeyCount => key_count(gateway, slot),
             Metric::CpuUsec => time.as_micros() as u64,
             Metric::NetworkBytesIn => bytes_in,
             Metric::NetworkBytesOut => bytes_out,
-            Metric::MemoryBytes => memory(gateway, slot, share),
+            Metric::MemoryBytes => memory(gateway, slot, sample_size),
         }
     }
 }
@@ -107,26 +107,26 @@ fn key_count(gateway: &Gateway, slot: Slot) -> u64 {
     databases.map(|database| database.slot_len(slot) as u64).sum()
 }
 
-fn memory(gateway: &Gateway, slot: Slot, share: usize) -> u64 {
+fn memory(gateway: &Gateway, slot: Slot, sample_size: usize) -> u64 {
     let engine = gateway.shard.engine.borrow();
     let keyspace = engine.keyspace();
     let of_database = |number| {
         let database = keyspace.database(number);
-        let weighed = database.slot_len(slot).min(share);
-        let bytes: usize = database.slot(slot).take(weighed).map(memory_bytes).sum();
-        bytes as u64 * database.slot_len(slot) as u64 / weighed.max(1) as u64
+        let sampled = database.slot_len(slot).min(sample_size);
+        let bytes: usize = database.slot(slot).take(sampled).map(memory_bytes).sum();
+        bytes as u64 * database.slot_len(slot) as u64 / sampled.max(1) as u64
     };
     (0..keyspace.database_count()).map(of_database).sum()
 }
 
 /// Which slots to report, and in which order.
-enum Choice {
+enum SlotSelection {
     Range(Slot, Slot),
-    Order { by: Metric, limit: usize, ascends: bool },
+    Order { by: Metric, limit: usize, ascending: bool },
 }
 
-impl Choice {
-    fn parse(args: &Args<'_>, known: &[Metric]) -> Result<Self> {
+impl SlotSelection {
+    fn parse(args: &Args<'_>, available: &[Metric]) -> Result<Self> {
         let is = |at: usize, word: &str| args[at].eq_ignore_ascii_case(word.as_bytes());
         if is(2, "slotsrange") && args.len() == 5 {
             let slot = |at: usize| {
@@ -141,18 +141,18 @@ impl Choice {
                     last.number()
                 )));
             }
-            return Ok(Choice::Range(first, last));
+            return Ok(SlotSelection::Range(first, last));
         }
         if !is(2, "orderby") {
             return Err(CommandError::bad_subcommand("CLUSTER", &args[1]));
         }
-        let by = known.iter().copied().find(|metric| is(3, metric.name()));
+        let by = available.iter().copied().find(|metric| is(3, metric.name()));
         let by = by.ok_or(UNKNOWN_METRIC)?;
-        let (mut limit, mut ascends, mut at) = (None, None, 4);
+        let (mut limit, mut ascending, mut at) = (None, None, 4);
         while at < args.len() {
             let order = [("asc", true), ("desc", false)].into_iter().find(|(word, _)| is(at, word));
             if let Some((_, order)) = order {
-                once(&mut ascends, order)?;
+                once(&mut ascending, order)?;
                 at += 1;
             } else if is(at, "limit") && at + 1 < args.len() {
                 let count = parse_i64(&args[at + 1]).and_then(|count| usize::try_from(count).ok());
@@ -163,24 +163,24 @@ impl Choice {
                 return Err(error::SYNTAX);
             }
         }
-        let (limit, ascends) = (limit.unwrap_or(SLOT_COUNT), ascends.unwrap_or(false));
-        Ok(Choice::Order { by, limit, ascends })
+        let (limit, ascending) = (limit.unwrap_or(SLOT_COUNT), ascending.unwrap_or(false));
+        Ok(SlotSelection::Order { by, limit, ascending })
     }
 
     fn slots(&self, gateway: &Gateway) -> Vec<Slot> {
-        let owned = gateway.owned.borrow();
-        let all = (0..SLOT_COUNT as u16).filter_map(Slot::new).filter(|slot| owned.has(*slot));
+        let owned = gateway.owned_slots.borrow();
+        let all = (0..SLOT_COUNT as u16).filter_map(Slot::new).filter(|slot| owned.contains(*slot));
         match *self {
-            Choice::Range(first, last) => {
+            SlotSelection::Range(first, last) => {
                 all.filter(|it| (first.number()..=last.number()).contains(&it.number())).collect()
             }
-            Choice::Order { by, limit, ascends } => {
+            SlotSelection::Order { by, limit, ascending: ascends } => {
                 let mut slots: Vec<_> = all.collect();
-                let share = share(slots.len());
+                let sample_size = keys_per_slot(slots.len());
                 if ascends {
-                    slots.sort_by_cached_key(|slot| by.of(gateway, *slot, share));
+                    slots.sort_by_cached_key(|slot| by.of(gateway, *slot, sample_size));
                 } else {
-                    slots.sort_by_cached_key(|slot| Reverse(by.of(gateway, *slot, share)));
+                    slots.sort_by_cached_key(|slot| Reverse(by.of(gateway, *slot, sample_size)));
                 }
                 slots.truncate(limit);
                 slots
@@ -190,27 +190,27 @@ impl Choice {
 }
 
 fn once<T>(option: &mut Option<T>, value: T) -> Result<()> {
-    if option.replace(value).is_some() { Err(TWICE) } else { Ok(()) }
+    if option.replace(value).is_some() { Err(DUPLICATE_FILTER) } else { Ok(()) }
 }
 
 /// Returns how many keys of each slot may be measured.
-fn share(slots: usize) -> usize {
-    (WEIGHED / slots.max(1)).max(1)
+fn keys_per_slot(slots: usize) -> usize {
+    (SAMPLED_KEYS_MAX / slots.max(1)).max(1)
 }
 
 fn slot_stats(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
     cluster(cx)?;
-    let known = Metric::known(cx.gateway);
-    let slots = Choice::parse(&args, known)?.slots(cx.gateway);
-    let share = share(slots.len());
+    let available = Metric::available(cx.gateway);
+    let slots = SlotSelection::parse(&args, available)?.slots(cx.gateway);
+    let sample_size = keys_per_slot(slots.len());
     reply.array(slots.len());
     for slot in slots {
         reply.array(2);
         reply.integer(slot.number().into());
-        reply.map(known.len());
-        for metric in known {
+        reply.map(available.len());
+        for metric in available {
             reply.bulk(metric.name().as_bytes());
-            reply.integer(metric.of(cx.gateway, slot, share) as i64);
+            reply.integer(metric.of(cx.gateway, slot, sample_size) as i64);
         }
     }
     Ok(Outcome::Done)

@@ -9,7 +9,7 @@ use tokio::time::timeout;
 
 use super::admin;
 use crate::registry::{NodeCommand, NodeCx, Outcome};
-use crate::replies;
+use crate::node_error;
 
 const NOT_THE_LEADER: CommandError =
     CommandError::fixed("ERR You should send CLUSTER RESETTIME to a master");
@@ -32,21 +32,21 @@ fn reset_time(cx: &mut NodeCx<'_>, _: Args<'_>, _: &mut Writer<'_>) -> Result<Ou
     if !group.is_leader() {
         return Err(NOT_THE_LEADER);
     }
-    if !cx.gateway.takes_writes(&group) {
-        return Err(replies::TRY_AGAIN);
+    if !cx.gateway.accepts_writes(&group) {
+        return Err(node_error::TRY_AGAIN);
     }
     if cx.gateway.upstream.is_on() {
         // Only its master may remove expired keys.
         return Err(BUSY);
     }
     let (gateway, session) = (Rc::clone(cx.gateway), Rc::clone(cx.session));
-    Ok(Outcome::Later(Box::pin(async move {
-        let _held = gateway.hold_writes();
+    Ok(Outcome::Async(Box::pin(async move {
+        let _held = gateway.pause_writes();
         // Expired keys that were removed by then stay removed, so a repeated command makes progress.
         let limit = gateway.cluster().timing().quorum_timeout();
         let back_ms = match timeout(limit, gateway.shard.reset_time()).await {
             Ok(Ok(back_ms)) => back_ms,
-            Ok(Err(ResetTimeError::Unsupported)) => return Err(version::NOT_YET),
+            Ok(Err(ResetTimeError::Unsupported)) => return Err(version::UPGRADE_PENDING),
             Ok(Err(ResetTimeError::Busy)) => return Err(BUSY),
             Ok(Err(ResetTimeError::LeadershipLost)) | Err(_) => return Err(UNFINISHED),
         };

@@ -5,12 +5,12 @@ use quoris_resp::Writer;
 
 use super::{admin, cluster};
 use crate::registry::{NodeCommand, NodeCx, Outcome};
-use crate::replies;
+use crate::node_error;
 
 const NOT_THE_LEADER: CommandError =
     CommandError::fixed("ERR You should send CLUSTER VERIFY to a master");
 
-const NOT_KNOWN: CommandError = CommandError::fixed(
+const UNSUPPORTED: CommandError = CommandError::fixed(
     "ERR not all nodes of this shard have reported support for CLUSTER VERIFY yet",
 );
 
@@ -26,11 +26,11 @@ fn begin(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Out
     if !cx.gateway.shard.group().is_leader() {
         return Err(NOT_THE_LEADER);
     }
-    if !cx.gateway.takes_writes(&cx.gateway.shard.group()) {
-        return Err(replies::TRY_AGAIN);
+    if !cx.gateway.accepts_writes(&cx.gateway.shard.group()) {
+        return Err(node_error::TRY_AGAIN);
     }
     if !cx.gateway.shard.propose_verification() {
-        return Err(NOT_KNOWN);
+        return Err(UNSUPPORTED);
     }
     reply.ok();
     Ok(Outcome::Done)

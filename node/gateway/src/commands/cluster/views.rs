@@ -7,7 +7,7 @@ use quoris_engine::spec::{Arg, Flags, Spec, string};
 use quoris_engine::{Args, CommandError, Result};
 use quoris_resp::Writer;
 use quoris_topology::NodeId;
-use quoris_topology::format::{Field, InfoFacts, Liveness, ShardEntry, SlotsEntry, SlotsNode};
+use quoris_topology::format::{Field, InfoInputs, Liveness, ShardEntry, SlotsEntry, SlotsNode};
 
 use super::{cluster, spec};
 use crate::registry::{NodeCommand, NodeCx, Outcome};
@@ -83,7 +83,7 @@ pub(super) const COUNT_FAILURE_REPORTS: NodeCommand = NodeCommand::new(
 
 /// Returns the cluster for a routing query. Fails on a removed node, so that the client asks
 /// another one.
-fn serving(cx: &NodeCx<'_>) -> Result<Rc<Cluster>> {
+fn cluster_if_member(cx: &NodeCx<'_>) -> Result<Rc<Cluster>> {
     let cluster = cluster(cx)?;
     if cluster.is_removed() {
         cx.gateway.check_membership()?;
@@ -92,7 +92,7 @@ fn serving(cx: &NodeCx<'_>) -> Result<Rc<Cluster>> {
 }
 
 fn slots(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
-    serving(cx)?.with_view(cx.session.is_encrypted.get(), |view| {
+    cluster_if_member(cx)?.with_view(cx.session.is_encrypted.get(), |view| {
         let entries = view.slots();
         reply.array(entries.len());
         entries.iter().for_each(|entry| write_slots(entry, reply));
@@ -119,7 +119,7 @@ fn write_slots(entry: &SlotsEntry<'_>, reply: &mut Writer<'_>) {
 }
 
 fn shards(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
-    serving(cx)?.with_view(cx.session.is_encrypted.get(), |view| {
+    cluster_if_member(cx)?.with_view(cx.session.is_encrypted.get(), |view| {
         let entries = view.shards();
         reply.array(entries.len());
         entries.iter().for_each(|entry| write_shard(entry, reply));
@@ -164,8 +164,8 @@ fn nodes(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Out
 
 /// Returns the standard `CLUSTER INFO` fields as `name:value` lines.
 pub(crate) fn state(cluster: &Cluster, tls: bool) -> String {
-    let messages = cluster.messages();
-    let facts = InfoFacts {
+    let messages = cluster.message_counts();
+    let facts = InfoInputs {
         require_full_coverage: cluster.options().require_full_coverage,
         is_removed: cluster.is_removed(),
         messages: &messages,
@@ -178,14 +178,14 @@ fn info(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outc
     let cluster = cluster(cx)?;
     let mut text = state(&cluster, cx.session.is_encrypted.get());
     // Append the result of the last replica verification, and this node's join state.
-    let found = cluster.comparison();
+    let found = cluster.compare_digests();
     let fields = [
         ("cluster_verified_index", found.index.to_string()),
-        ("cluster_nodes_equal", found.right.len().to_string()),
-        ("cluster_nodes_wrong", cluster.names_of(&found.wrong)),
-        ("cluster_nodes_at_odds", cluster.names_of(&found.at_odds)),
+        ("cluster_nodes_equal", found.matching.len().to_string()),
+        ("cluster_nodes_wrong", cluster.format_node_ids(&found.diverged)),
+        ("cluster_nodes_at_odds", cluster.format_node_ids(&found.undecided)),
         ("cluster_join_state", cluster.join_state().as_str().to_owned()),
-        ("cluster_node_released", u8::from(cluster.is_released()).to_string()),
+        ("cluster_node_released", u8::from(cluster.can_reset()).to_string()),
     ];
     for (name, value) in fields {
         text.extend([name, ":", &value, "\r\n"]);

@@ -19,18 +19,18 @@ fn listed() -> impl Iterator<Item = (&'static str, Option<&'static str>)> {
 }
 
 /// Returns the error reply for a command sent without arguments.
-fn answer(registry: &Registry, name: &str) -> String {
+fn error_reply(registry: &Registry, name: &str) -> String {
     let (mut bytes, mut spans) = (Vec::new(), Vec::new());
     for word in name.split('|') {
         spans.push(Span { start: bytes.len() as u32, len: word.len() as u32 });
         bytes.extend_from_slice(word.as_bytes());
     }
-    let (error, _) = registry.refusal(&Args::new(&bytes, &spans));
+    let (error, _) = registry.lookup_error(&Args::new(&bytes, &spans));
     error.as_str().trim_end().to_owned()
 }
 
 #[test]
-fn exactly_the_commands_of_the_list_are_missing() {
+fn implemented_commands_match_the_list() {
     let registry = Registry::new(FAMILIES);
     let mut wrong = Vec::new();
     let (mut present, mut subcommands, mut all) = (0, 0, 0);
@@ -44,7 +44,7 @@ fn exactly_the_commands_of_the_list_are_missing() {
             (Some(_), Some(_)) => wrong.push(format!("{name} is implemented: remove its error reply from the list")),
             (None, None) => wrong.push(format!("{name} is missing")),
             (None, Some(expected)) => {
-                let given = answer(&registry, name);
+                let given = error_reply(&registry, name);
                 if given != expected {
                     wrong.push(format!("{name} replies with {given}"));
                 }
@@ -56,13 +56,13 @@ fn exactly_the_commands_of_the_list_are_missing() {
 }
 
 #[test]
-fn the_list_is_in_order_and_names_nothing_twice() {
+fn list_is_sorted_and_unique() {
     let names: Vec<&str> = listed().map(|(name, _)| name).collect();
     assert!(names.is_sorted_by(|one, other| one < other), "sort the list bytewise");
 }
 
 #[test]
-fn commands_of_the_list_can_be_called() {
+fn implemented_commands_are_callable() {
     let registry = Registry::new(FAMILIES);
     for (name, _) in listed().filter(|(_, answer)| answer.is_none()) {
         let named = lookup(&registry, name.as_bytes()).expect("the list marks it as implemented");

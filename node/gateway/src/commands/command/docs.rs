@@ -3,10 +3,10 @@
 use quoris_engine::spec::{Arg, ArgKind};
 use quoris_resp::Writer;
 
-use super::Named;
+use super::CommandRef;
 
 /// Writes a command's name and its documentation map.
-pub(super) fn write(named: Named, reply: &mut Writer<'_>) {
+pub(super) fn write(named: CommandRef, reply: &mut Writer<'_>) {
     let spec = &named.command.spec;
     reply.bulk(named.full_name().as_bytes());
     let subs = named.subcommands();

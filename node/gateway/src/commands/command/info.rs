@@ -1,13 +1,13 @@
 //! The ten fields of `COMMAND INFO`.
 
 use quoris_engine::Run;
-use quoris_engine::spec::{Begin, Categories, Find, Flags, Group, KeySpec, Spec};
+use quoris_engine::spec::{BeginSearch, Categories, FindKeys, Flags, Group, KeySpec, Spec};
 use quoris_resp::Writer;
 
-use super::Named;
+use super::CommandRef;
 
 /// Writes a command's `COMMAND INFO` entry, including its subcommands.
-pub(super) fn write(named: Named, reply: &mut Writer<'_>) {
+pub(super) fn write(named: CommandRef, reply: &mut Writer<'_>) {
     let (command, spec) = (named.command, &named.command.spec);
     let writes = command.writes();
     let (first, last, step) = legacy_keys(spec);
@@ -32,12 +32,12 @@ fn write_set(names: &[impl AsRef<str>], reply: &mut Writer<'_>) {
     names.iter().for_each(|name| reply.simple(name.as_ref()));
 }
 
-fn flags(named: Named) -> Vec<&'static str> {
+fn flags(named: CommandRef) -> Vec<&'static str> {
     let own = named.command.spec.flags;
     let mut flags = Vec::new();
     match named.command.run {
-        Run::Write(_) if is_a_write(named) => flags.push("write"),
-        Run::Read(_) if named.command.spec.key_specs[0].is_some() || is_about_data(named) => {
+        Run::Write(_) if has_write_flag(named) => flags.push("write"),
+        Run::Read(_) if named.command.spec.key_specs[0].is_some() || reads_data(named) => {
             flags.push("readonly");
         }
         _ => {}
@@ -51,13 +51,13 @@ fn flags(named: Named) -> Vec<&'static str> {
 
 /// Whether a logged command gets the `write` flag. `EVAL` does not, because its effect depends on
 /// the script.
-fn is_a_write(named: Named) -> bool {
+fn has_write_flag(named: CommandRef) -> bool {
     let spec = &named.command.spec;
     spec.group != Group::Scripting || spec.categories.has(Categories::WRITE)
 }
 
 /// Whether a keyless read accesses the data, as opposed to a subcommand such as `HELP`.
-fn is_about_data(named: Named) -> bool {
+fn reads_data(named: CommandRef) -> bool {
     named.container.is_none()
 }
 
@@ -68,7 +68,7 @@ fn is_about_data(named: Named) -> bool {
 fn legacy_keys(spec: &Spec) -> (i32, i32, i32) {
     if let [Some(only), None, ..] = &spec.key_specs {
         return match (only.begin, only.find) {
-            (Begin::Index(at), Find::Range { last, step, .. }) => {
+            (BeginSearch::Index(at), FindKeys::Range { last, step, .. }) => {
                 (at as i32, from_start(at, last), step as i32)
             }
             _ => (0, 0, 0),
@@ -90,7 +90,7 @@ fn legacy_keys(spec: &Spec) -> (i32, i32, i32) {
 /// Returns the start and the relative end of a specification that covers consecutive arguments.
 fn plain_range(spec: &KeySpec) -> Option<(usize, i32)> {
     match (spec.begin, spec.find) {
-        (Begin::Index(at), Find::Range { last, step: 1, .. }) => Some((at, last)),
+        (BeginSearch::Index(at), FindKeys::Range { last, step: 1, .. }) => Some((at, last)),
         _ => None,
     }
 }
@@ -106,7 +106,7 @@ fn has_movable_keys(spec: &Spec) -> bool {
     match specs().count() {
         0 => false,
         1 => !specs()
-            .all(|keys| matches!((keys.begin, keys.find), (Begin::Index(_), Find::Range { .. }))),
+            .all(|keys| matches!((keys.begin, keys.find), (BeginSearch::Index(_), FindKeys::Range { .. }))),
         _ => {
             let mut end = None;
             !specs().all(|keys| {
@@ -127,16 +127,16 @@ fn write_keys(keys: &KeySpec, writes: bool, reply: &mut Writer<'_>) {
     write_set(&flags, reply);
     reply.bulk(b"begin_search");
     match keys.begin {
-        Begin::Index(at) | Begin::Selected(at) => {
+        BeginSearch::Index(at) | BeginSearch::IndexUnlessEmpty(at) => {
             write_search(reply, "index", &[("index", Value::Number(at as i64))]);
         }
-        Begin::Keyword(option) => {
+        BeginSearch::Keyword(option) => {
             let (word, from) = (option.word, option.earliest);
             let fields =
                 [("keyword", Value::Word(word)), ("startfrom", Value::Number(from as i64))];
             write_search(reply, "keyword", &fields);
         }
-        Begin::Option(_) | Begin::Unknown => {
+        BeginSearch::Option(_) | BeginSearch::Unknown => {
             write_search(reply, "unknown", &[]);
             reply.bulk(b"find_keys");
             return write_search(reply, "unknown", &[]);
@@ -144,7 +144,7 @@ fn write_keys(keys: &KeySpec, writes: bool, reply: &mut Writer<'_>) {
     }
     reply.bulk(b"find_keys");
     match keys.find {
-        Find::Range { last, step, limit } => {
+        FindKeys::Range { last, step, limit } => {
             let fields = [
                 ("lastkey", Value::Number(i64::from(last))),
                 ("keystep", Value::Number(step as i64)),
@@ -152,7 +152,7 @@ fn write_keys(keys: &KeySpec, writes: bool, reply: &mut Writer<'_>) {
             ];
             write_search(reply, "range", &fields);
         }
-        Find::Count { first, step } => {
+        FindKeys::Count { first, step } => {
             let fields = [
                 ("keynumidx", Value::Number(0)),
                 ("firstkey", Value::Number(first as i64)),

@@ -13,7 +13,7 @@ const INVALID_ARGUMENTS: CommandError =
     CommandError::fixed("ERR Invalid arguments specified for command");
 
 /// Number of arguments before the inspected command: `COMMAND GETKEYS`.
-const OWN_WORDS: usize = 2;
+const PREFIX_LEN: usize = 2;
 
 /// Returns the keys of the command that starts at the third argument, with their access flags.
 ///
@@ -27,19 +27,19 @@ pub(super) fn find<'a>(registry: &Registry, args: &Args<'a>) -> Result<Vec<(&'a 
     if specs.clone().next().is_none() {
         return Err(NO_KEYS);
     }
-    let words = args.len() - OWN_WORDS;
-    if !spec.accepts(words) {
+    let arg_count = args.len() - PREFIX_LEN;
+    if !spec.accepts(arg_count) {
         return Err(INVALID_COUNT);
     }
     let may_have_none = spec.flags.has(Flags::NO_MANDATORY_KEYS);
     let mut found = Vec::new();
     for keys in specs {
-        let mut places = Vec::new();
-        if keys.find_in(words, |at| args.get(OWN_WORDS + at), &mut places).is_err() {
+        let mut positions = Vec::new();
+        if keys.find_in(arg_count, |at| args.get(PREFIX_LEN + at), &mut positions).is_err() {
             return if may_have_none { Ok(found) } else { Err(INVALID_ARGUMENTS) };
         }
-        let access = command.access_by(keys.access, &args.behind(OWN_WORDS));
-        found.extend(places.iter().map(|at| (args.get(OWN_WORDS + at), access)));
+        let access = command.effective_access(keys.access, &args.subrequest(PREFIX_LEN));
+        found.extend(positions.iter().map(|at| (args.get(PREFIX_LEN + at), access)));
     }
     if found.is_empty() && !may_have_none {
         return Err(INVALID_ARGUMENTS);
@@ -48,11 +48,11 @@ pub(super) fn find<'a>(registry: &Registry, args: &Args<'a>) -> Result<Vec<(&'a 
 }
 
 fn command(registry: &Registry, args: &Args<'_>) -> Option<&'static Command> {
-    let (_, command) = registry.table().find(&args[OWN_WORDS])?;
+    let (_, command) = registry.table().find(&args[PREFIX_LEN])?;
     if command.spec.flags.has(Flags::INTERNAL) {
         return None;
     }
-    match (command.run, args.try_get(OWN_WORDS + 1)) {
+    match (command.run, args.try_get(PREFIX_LEN + 1)) {
         (Run::Container(subs), Some(word)) => quoris_engine::command::find_subcommand(subs, word),
         _ => Some(command),
     }

@@ -4,7 +4,7 @@ use quoris_engine::spec::Categories;
 use quoris_engine::{Args, Result, error};
 use quoris_resp::glob::{self, Case};
 
-use super::Named;
+use super::CommandRef;
 
 /// Selects the commands to list.
 pub(super) enum Filter<'a> {
@@ -41,7 +41,7 @@ impl<'a> Filter<'a> {
         }
     }
 
-    pub(super) fn accepts(&self, named: Named) -> bool {
+    pub(super) fn accepts(&self, named: CommandRef) -> bool {
         match self {
             Filter::All => true,
             Filter::None => false,

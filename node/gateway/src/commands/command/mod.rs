@@ -20,7 +20,7 @@ const UNORDERED: &[&str] = &["nondeterministic_output_order"];
 const ANY_COMMAND: &[Arg] = &[string("command"), string("arg").optional().multiple()];
 const NAMES: &[Arg] = &[string("command-name").optional().multiple()];
 const PER_COMMAND: &str = "O(N) where N is the number of commands to look up";
-const PER_WORD: &str = "O(N) where N is the number of arguments to the command";
+const PER_ARGUMENT: &str = "O(N) where N is the number of arguments to the command";
 
 const fn sub(name: &'static str, since: &'static str, summary: &'static str) -> Spec {
     Spec::new(name, Group::Server, since, summary)
@@ -39,7 +39,7 @@ const COMMAND: NodeCommand = NodeCommand::container(
         .tips(UNORDERED),
     SUBCOMMANDS,
 )
-.or_alone(all);
+.with_default_handler(all);
 
 subcommands!(SUBCOMMANDS: 7 = [COUNT, DOCS, GETKEYS, GETKEYSANDFLAGS, HELP, INFO, LIST]);
 
@@ -59,7 +59,7 @@ const DOCS: NodeCommand = NodeCommand::new(
 const GETKEYS: NodeCommand = NodeCommand::new(
     sub("getkeys", "2.8.13", "Extracts the keys from a command.")
         .sub_args(ANY_COMMAND)
-        .complexity(PER_WORD),
+        .complexity(PER_ARGUMENT),
     getkeys,
 );
 
@@ -67,7 +67,7 @@ const GETKEYS: NodeCommand = NodeCommand::new(
 const GETKEYSANDFLAGS: NodeCommand = NodeCommand::new(
     sub("getkeysandflags", "7.0.0", "Extracts the keys and their access flags from a command.")
         .sub_args(ANY_COMMAND)
-        .complexity(PER_WORD),
+        .complexity(PER_ARGUMENT),
     getkeysandflags,
 );
 
@@ -102,7 +102,7 @@ const LIST: NodeCommand = NodeCommand::new(
     list,
 );
 
-const LINES: &[&str] = &[
+const HELP_LINES: &[&str] = &[
     "(no subcommand)",
     "    Return details about all Redis commands.",
     "COUNT",
@@ -125,33 +125,33 @@ const LINES: &[&str] = &[
 
 /// A command, or a subcommand with its container's name.
 #[derive(Clone, Copy)]
-struct Named {
+struct CommandRef {
     command: &'static Command,
     container: Option<&'static str>,
 }
 
-impl Named {
+impl CommandRef {
     /// `get`, or `config|get`.
     fn full_name(self) -> String {
         let name = self.command.spec.name;
         self.container.map_or_else(|| name.to_owned(), |container| format!("{container}|{name}"))
     }
 
-    fn subcommands(self) -> impl ExactSizeIterator<Item = Named> {
+    fn subcommands(self) -> impl ExactSizeIterator<Item = CommandRef> {
         let subs: &'static [Command] = match self.command.run {
             Run::Container(subs) => subs,
             _ => &[],
         };
         let container = Some(self.command.spec.name);
-        subs.iter().map(move |command| Named { command, container })
+        subs.iter().map(move |command| CommandRef { command, container })
     }
 }
 
 /// The commands that clients can call, without subcommands.
-fn commands(registry: &Registry) -> impl Iterator<Item = Named> {
+fn commands(registry: &Registry) -> impl Iterator<Item = CommandRef> {
     let all = registry.table().iter();
     all.filter(|command| !command.spec.flags.has(Flags::INTERNAL))
-        .map(|command| Named { command, container: None })
+        .map(|command| CommandRef { command, container: None })
 }
 
 /// The full names of the commands and subcommands of an ACL category.
@@ -163,15 +163,15 @@ fn names(registry: &Registry, filter: &list::Filter<'_>) -> Vec<String> {
     commands(registry)
         .flat_map(|named| std::iter::once(named).chain(named.subcommands()))
         .filter(|named| filter.accepts(*named))
-        .map(Named::full_name)
+        .map(CommandRef::full_name)
         .collect()
 }
 
 /// The command called `name`, or the subcommand called `container|name`.
-fn lookup(registry: &Registry, name: &[u8]) -> Option<Named> {
+fn lookup(registry: &Registry, name: &[u8]) -> Option<CommandRef> {
     let mut parts = name.splitn(2, |byte| *byte == b'|');
     let (_, command) = registry.table().find(parts.next()?)?;
-    let found = Named { command, container: None };
+    let found = CommandRef { command, container: None };
     if command.spec.flags.has(Flags::INTERNAL) {
         return None;
     }
@@ -211,7 +211,7 @@ fn describe(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resu
 
 fn docs(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
     let registry = &cx.gateway.registry;
-    let found: Vec<Named> = match args.len() {
+    let found: Vec<CommandRef> = match args.len() {
         2 => commands(registry).collect(),
         _ => args.from(2).filter_map(|name| lookup(registry, name)).collect(),
     };
@@ -240,7 +240,7 @@ fn getkeysandflags(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) 
 }
 
 fn show_help(_: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
-    help::write(reply, "COMMAND", LINES);
+    help::write(reply, "COMMAND", HELP_LINES);
     Ok(Outcome::Done)
 }
 

@@ -9,7 +9,7 @@ use crate::registry::Registry;
 const TABLE: &str = include_str!("redis_8_8.txt");
 
 /// Commands whose entry intentionally differs, and why.
-const OTHERWISE: &[(&str, &str)] = &[
+const KNOWN_DIFFERENCES: &[(&str, &str)] = &[
     ("acl|deluser", "ACL changes are replicated to all nodes"),
     ("acl|save", "ACL changes are replicated to all nodes"),
     ("acl|setuser", "ACL changes are replicated to all nodes"),
@@ -34,7 +34,7 @@ const OTHERWISE: &[(&str, &str)] = &[
 ];
 
 #[test]
-fn commands_are_described_as_redis_describes_them() {
+fn command_info_matches_redis() {
     let registry = Registry::new(FAMILIES);
     let mut differences = Vec::new();
     for expected in TABLE.lines() {
@@ -44,7 +44,7 @@ fn commands_are_described_as_redis_describes_them() {
         info::write(named, &mut Writer::new(&mut out, Protocol::Resp2));
         let reply = Reply::parse(&out).expect("a reply").expect("all of it");
         let got = described::line(&reply.0);
-        let is_known = OTHERWISE.iter().any(|(other, _)| *other == name);
+        let is_known = KNOWN_DIFFERENCES.iter().any(|(other, _)| *other == name);
         if (got != expected) != is_known {
             differences.push(format!("- {expected}\n+ {got}"));
         }
@@ -53,7 +53,7 @@ fn commands_are_described_as_redis_describes_them() {
 }
 
 #[test]
-fn internal_commands_are_not_described() {
+fn internal_commands_are_hidden() {
     let registry = Registry::new(FAMILIES);
     assert!(lookup(&registry, b"quoris.setting").is_none());
     assert!(super::commands(&registry).all(|named| !named.full_name().starts_with("quoris.")));

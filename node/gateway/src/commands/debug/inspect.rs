@@ -1,6 +1,6 @@
 //! Keyspace inspection: `DEBUG OBJECT`, `DIGEST` and `DIGEST-VALUE`.
 
-use quoris_engine::inspect::Inspection;
+use quoris_engine::inspect::KeyInfo;
 use quoris_engine::{Args, CommandError, Result};
 use quoris_resp::Writer;
 
@@ -8,14 +8,14 @@ use crate::registry::NodeCx;
 
 const NO_SUCH_KEY: CommandError = CommandError::fixed("ERR no such key");
 
-fn look(cx: &NodeCx<'_>, key: &[u8]) -> Option<Inspection> {
+fn inspect_key(cx: &NodeCx<'_>, key: &[u8]) -> Option<KeyInfo> {
     let engine = cx.gateway.shard.engine.borrow();
     engine.inspect(cx.session.db.get(), key, cx.gateway.clock.unix_ms())
 }
 
 /// The address in the reply is always 0, because there is no meaningful one.
 pub(super) fn object(cx: &NodeCx<'_>, key: &[u8], reply: &mut Writer<'_>) -> Result {
-    let found = look(cx, key).ok_or(NO_SUCH_KEY)?;
+    let found = inspect_key(cx, key).ok_or(NO_SUCH_KEY)?;
     let lru = (cx.gateway.clock.unix_ms() / 1000).saturating_sub(found.idle_seconds.into());
     reply.simple(&format!(
         "Value at:0x0 refcount:1 encoding:{} serializedlength:{} lru:{} lru_seconds_idle:{} \
@@ -38,7 +38,7 @@ pub(super) fn digest(cx: &NodeCx<'_>, reply: &mut Writer<'_>) {
 pub(super) fn digest_values(cx: &NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) {
     reply.array(args.len() - 2);
     for key in args.from(2) {
-        let digest = look(cx, key).map_or(0, |found| found.digest);
+        let digest = inspect_key(cx, key).map_or(0, |found| found.digest);
         reply.simple(&format!("{digest:040x}"));
     }
 }

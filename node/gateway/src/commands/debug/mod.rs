@@ -11,7 +11,7 @@ use quoris_resp::{Writer, parse_double, parse_i64};
 
 use super::help;
 use crate::registry::{NodeCommand, NodeCx, Outcome};
-use crate::replies;
+use crate::node_error;
 
 pub(super) const COMMANDS: &[NodeCommand] = &[DEBUG];
 
@@ -27,7 +27,7 @@ const DEBUG: NodeCommand = NodeCommand::new(
 );
 
 /// Cap for `DEBUG SLEEP`. Followers elect a new leader long before this.
-const LONGEST_SLEEP: Duration = Duration::from_mins(1);
+const SLEEP_MAX: Duration = Duration::from_mins(1);
 
 const FORBIDDEN: CommandError = CommandError::fixed(
     "ERR DEBUG command not allowed. If the enable-debug-command option is set to \"local\", you can run it from a local connection, otherwise you need to set this option in the configuration file, and then restart the server.",
@@ -36,12 +36,12 @@ const BAD_RELOAD: CommandError =
     CommandError::fixed("ERR DEBUG RELOAD only supports the MERGE, NOFLUSH and NOSAVE options.");
 const RELOAD_OPTION: CommandError =
     CommandError::fixed("ERR DEBUG RELOAD options are not supported");
-const WALKING: CommandError =
+const SCAN_IN_PROGRESS: CommandError =
     CommandError::fixed("ERR a snapshot or verification is in progress, try again later");
 const BAD_THRESHOLD: CommandError =
     CommandError::fixed("ERR argument must be a memory value bigger than 1 and smaller than 4gb");
 
-const LINES: &[&str] = &[
+const HELP_LINES: &[&str] = &[
     "CHANGE-REPL-ID",
     "    Change the replication IDs of the instance.",
     "    Has no effect in Quoris.",
@@ -91,7 +91,7 @@ fn debug(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<
         return Err(FORBIDDEN);
     }
     match (args[1].to_ascii_lowercase().as_slice(), args.len()) {
-        (b"help", 2) => help::write(reply, "DEBUG", LINES),
+        (b"help", 2) => help::write(reply, "DEBUG", HELP_LINES),
         (b"sleep", 3) => {
             sleep(cx, &args[2]);
             reply.ok();
@@ -109,25 +109,25 @@ fn debug(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<
             return Err(CommandError::text(String::from_utf8_lossy(&args[2]).into_owned()));
         }
         (b"set-active-expire", 3) => {
-            cx.gateway.shard.expiry.is_on.set(is_on(&args[2]));
+            cx.gateway.shard.expiry.is_enabled.set(is_on(&args[2]));
             reply.ok();
         }
         (b"set-disable-deny-scripts", 3) => {
             // This is a replicated setting, so only the leader can change it.
-            if !cx.gateway.shard.leads() {
-                return Err(replies::DEBUG_ON_LEADER);
+            if !cx.gateway.shard.is_leader() {
+                return Err(node_error::DEBUG_ON_LEADER);
             }
             let value: &[u8] = if is_on(&args[2]) { b"yes" } else { b"no" };
             let words = [b"quoris.setting", Settings::SCRIPTS_CALL_ALL.as_bytes(), value];
             return Ok(Outcome::Write(words.map(<[u8]>::to_vec).into()));
         }
         (b"pause-cron", 3) => {
-            cx.gateway.observe.cron_paused.set(is_on(&args[2]));
+            cx.gateway.instruments.cron_paused.set(is_on(&args[2]));
             reply.ok();
         }
         (b"quicklist-packed-threshold", 3) if is_threshold(&args[2]) => reply.ok(),
         (b"quicklist-packed-threshold", 3) => return Err(BAD_THRESHOLD),
-        (b"replybuffer", 4) if is_about_buffers(&args[2], &args[3]) => reply.ok(),
+        (b"replybuffer", 4) if is_reply_buffer_option(&args[2], &args[3]) => reply.ok(),
         (b"change-repl-id", 2) => reply.ok(),
         _ => return Err(CommandError::bad_subcommand("DEBUG", &args[1])),
     }
@@ -143,7 +143,7 @@ fn is_on(word: &[u8]) -> bool {
 fn sleep(cx: &NodeCx<'_>, word: &[u8]) {
     let seconds = parse_double(word).unwrap_or(0.0);
     let time = Duration::try_from_secs_f64(seconds).unwrap_or_default();
-    cx.gateway.observe.process().sleep(time.min(LONGEST_SLEEP));
+    cx.gateway.instruments.process().sleep(time.min(SLEEP_MAX));
 }
 
 fn is_threshold(word: &[u8]) -> bool {
@@ -162,7 +162,7 @@ fn is_threshold(word: &[u8]) -> bool {
     bytes.is_some_and(|bytes| (0..4 << 30).contains(&bytes))
 }
 
-fn is_about_buffers(what: &[u8], value: &[u8]) -> bool {
+fn is_reply_buffer_option(what: &[u8], value: &[u8]) -> bool {
     match what.to_ascii_lowercase().as_slice() {
         b"peak-reset-time" => {
             [&b"never"[..], b"reset"].iter().any(|word| value.eq_ignore_ascii_case(word))
@@ -181,9 +181,9 @@ fn reload(cx: &NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
         return Err(if is_known { RELOAD_OPTION } else { BAD_RELOAD });
     }
     // The engine is borrowed if a script called this command, and cannot be replaced then.
-    let mut engine = cx.gateway.shard.engine.try_borrow_mut().map_err(|_| replies::NOT_IN_EXEC)?;
+    let mut engine = cx.gateway.shard.engine.try_borrow_mut().map_err(|_| node_error::NOT_IN_EXEC)?;
     if engine.is_writing_snapshot() || engine.is_digesting() {
-        return Err(WALKING);
+        return Err(SCAN_IN_PROGRESS);
     }
     let snapshot = engine.snapshot();
     match Engine::restore(&snapshot) {
@@ -221,7 +221,7 @@ mod tests {
     }
 
     #[test]
-    fn reply_buffers_have_two_switches() {
+    fn replybuffer_accepts_two_options() {
         for (what, value, expected) in [
             ("RESIZING", "1", true),
             ("peak-reset-time", "NEVER", true),
@@ -229,7 +229,7 @@ mod tests {
             ("peak-reset-time", "soon", false),
             ("foo", "bar", false),
         ] {
-            assert_eq!(is_about_buffers(what.as_bytes(), value.as_bytes()), expected, "{what}");
+            assert_eq!(is_reply_buffer_option(what.as_bytes(), value.as_bytes()), expected, "{what}");
         }
     }
 }

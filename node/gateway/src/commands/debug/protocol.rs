@@ -84,7 +84,7 @@ mod tests {
 
     /// The expected values are from redis-server 7.0.15.
     #[test]
-    fn samples_are_those_of_redis() {
+    fn samples_match_redis() {
         let three = [
             ("double", ",3.141~"),
             ("bignum", "(1234567999999999999999999999999999999~"),

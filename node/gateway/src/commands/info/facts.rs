@@ -3,8 +3,8 @@
 use std::cell::Ref;
 
 use quoris_config::Config;
-use quoris_consensus::{Archiving, GroupStatus, Saving};
-use quoris_shard::Load;
+use quoris_consensus::{ArchiveStatus, GroupStatus, SnapshotStatus};
+use quoris_shard::LoadingStatus;
 
 use crate::gateway::Gateway;
 use crate::process::{CpuUse, MemoryUse, Process};
@@ -16,27 +16,27 @@ pub(super) struct Facts<'a> {
     pub(super) memory: MemoryUse,
     pub(super) cpu: CpuUse,
     pub(super) status: GroupStatus,
-    pub(super) leads: bool,
-    pub(super) load: Option<Load>,
-    pub(super) saving: Saving,
-    pub(super) archiving: Option<Archiving>,
+    pub(super) is_leader: bool,
+    pub(super) load: Option<LoadingStatus>,
+    pub(super) saving: SnapshotStatus,
+    pub(super) archiving: Option<ArchiveStatus>,
     pub(super) now_us: u64,
 }
 
 impl<'a> Facts<'a> {
-    pub(super) fn gather(gateway: &'a Gateway) -> Self {
-        let process = gateway.observe.process();
+    pub(super) fn collect(gateway: &'a Gateway) -> Self {
+        let process = gateway.instruments.process();
         Facts {
             gateway,
             config: gateway.config.borrow(),
-            memory: gateway.observe.memory_now(gateway.clock.unix_ms()),
+            memory: gateway.instruments.memory_now(gateway.clock.unix_ms()),
             cpu: process.cpu(),
             process,
             status: gateway.shard.status(),
-            leads: gateway.shard.leads(),
-            load: gateway.shard.loading.now(&gateway.shard),
-            saving: gateway.shard.joined().map(|group| group.saving()).unwrap_or_default(),
-            archiving: gateway.shard.joined().and_then(|group| group.archiving()),
+            is_leader: gateway.shard.is_leader(),
+            load: gateway.shard.loading.status(&gateway.shard),
+            saving: gateway.shard.try_group().map(|group| group.snapshot_status()).unwrap_or_default(),
+            archiving: gateway.shard.try_group().and_then(|group| group.archive_status()),
             now_us: gateway.clock.unix_us(),
         }
     }
@@ -69,7 +69,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn bytes_are_written_as_redis_writes_them() {
+    fn human_sizes_match_redis() {
         let table = [
             (0, "0B"),
             (1023, "1023B"),

@@ -3,7 +3,7 @@
 //! Redis counts its own allocations. Quoris queries the allocator, so `used_memory` is everything
 //! that the node has allocated. The overhead is the memory that was in use at startup.
 
-use quoris_engine::scripting::ScriptingFacts;
+use quoris_engine::scripting::ScriptingStats;
 
 use super::facts::{human, ratio};
 use super::{Section, fields, no_lines};
@@ -31,15 +31,15 @@ fields! { FIELDS:
     "used_memory_human" => |facts| human(facts.memory.allocated),
     "used_memory_rss" => |facts| facts.memory.rss,
     "used_memory_rss_human" => |facts| human(facts.memory.rss),
-    "used_memory_peak" => |facts| facts.gateway.observe.memory_peak.get(),
-    "used_memory_peak_human" => |facts| human(facts.gateway.observe.memory_peak.get()),
-    "used_memory_peak_perc" => |facts| percent(facts.memory.allocated, facts.gateway.observe.memory_peak.get()),
-    "used_memory_peak_time" => |facts| facts.gateway.observe.memory_peak_ms.get() / 1000,
-    "used_memory_overhead" => |facts| facts.memory.allocated.min(facts.gateway.observe.memory_start.get()),
-    "used_memory_startup" => |facts| facts.gateway.observe.memory_start.get(),
-    "used_memory_dataset" => |facts| dataset(facts.memory.allocated, facts.gateway.observe.memory_start.get()),
+    "used_memory_peak" => |facts| facts.gateway.instruments.memory_peak.get(),
+    "used_memory_peak_human" => |facts| human(facts.gateway.instruments.memory_peak.get()),
+    "used_memory_peak_perc" => |facts| percent(facts.memory.allocated, facts.gateway.instruments.memory_peak.get()),
+    "used_memory_peak_time" => |facts| facts.gateway.instruments.memory_peak_ms.get() / 1000,
+    "used_memory_overhead" => |facts| facts.memory.allocated.min(facts.gateway.instruments.memory_start.get()),
+    "used_memory_startup" => |facts| facts.gateway.instruments.memory_start.get(),
+    "used_memory_dataset" => |facts| dataset(facts.memory.allocated, facts.gateway.instruments.memory_start.get()),
     "used_memory_dataset_perc" => |facts| {
-        let start = facts.gateway.observe.memory_start.get();
+        let start = facts.gateway.instruments.memory_start.get();
         percent(dataset(facts.memory.allocated, start), facts.memory.allocated)
     },
     "allocator_allocated" => |facts| facts.memory.allocated,
@@ -71,7 +71,7 @@ fields! { FIELDS:
     "rss_overhead_bytes" => |facts| difference(facts.memory.rss, facts.memory.resident),
     "mem_fragmentation_ratio" => |facts| ratio(facts.memory.rss, facts.memory.allocated),
     "mem_fragmentation_bytes" => |facts| difference(facts.memory.rss, facts.memory.allocated),
-    "mem_not_counted_for_evict" => |facts| facts.gateway.passing_bytes(),
+    "mem_not_counted_for_evict" => |facts| facts.gateway.transient_bytes(),
     "mem_replication_backlog" => |facts| facts.gateway.shard.log_memory_bytes(),
     "mem_clients_normal" => |facts| facts.gateway.sessions.bytes(),
     "mem_allocator" => |facts| facts.process.allocator(),
@@ -86,8 +86,8 @@ fn dataset(allocated: u64, start: u64) -> u64 {
     allocated.saturating_sub(start)
 }
 
-fn scripting(gateway: &Gateway) -> ScriptingFacts {
-    gateway.shard.engine.borrow().scripting_facts()
+fn scripting(gateway: &Gateway) -> ScriptingStats {
+    gateway.shard.engine.borrow().scripting_stats()
 }
 
 /// Returns the memory of cached scripts and functions, excluding the interpreter.

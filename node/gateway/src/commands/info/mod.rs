@@ -129,7 +129,7 @@ fn info(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<O
 
 /// Renders the sections that the arguments select, in the standard order.
 pub(crate) fn text(gateway: &Gateway, words: &[&[u8]]) -> String {
-    let facts = Facts::gather(gateway);
+    let facts = Facts::collect(gateway);
     let mut out = String::new();
     for section in SECTIONS.iter().filter(|section| is_wanted(section, words)) {
         if !out.is_empty() {
@@ -176,7 +176,7 @@ mod tests {
     }
 
     #[test]
-    fn words_choose_sections() {
+    fn arguments_select_sections() {
         let chosen = |words: &[&[u8]]| -> Vec<_> {
             let wanted = SECTIONS.iter().filter(|section| is_wanted(section, words));
             wanted.map(|section| section.name).collect()

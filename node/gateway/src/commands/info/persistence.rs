@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use quoris_shard::Purpose;
+use quoris_shard::SaveKind;
 
 use super::facts::Facts;
 use super::{Maybe, Section, fields, no_lines};
@@ -38,22 +38,22 @@ fields! { FIELDS:
     "current_save_keys_total" => |facts| keys(facts).1,
     "quoris_current_save_bytes" => |facts| facts.saving.since.map_or(0, |_| facts.saving.bytes),
     "rdb_changes_since_last_save" => |facts| {
-        facts.gateway.shard.counts.changes.get().saturating_sub(facts.gateway.shard.saves.changes_then())
+        facts.gateway.shard.counts.changes.get().saturating_sub(facts.gateway.shard.saves.changes_at_save())
     },
-    "rdb_bgsave_in_progress" => |facts| under_way(facts, Purpose::Save).is_some(),
+    "rdb_bgsave_in_progress" => |facts| in_progress_for(facts, SaveKind::Save).is_some(),
     "rdb_last_save_time" => |facts| facts.gateway.shard.saves.saved_ms() / 1000,
-    "rdb_last_bgsave_status" => |facts| status(facts, Purpose::Save),
-    "rdb_last_bgsave_time_sec" => |facts| last(facts, Purpose::Save),
-    "rdb_current_bgsave_time_sec" => |facts| current(facts, Purpose::Save),
-    "rdb_saves" => |facts| facts.gateway.shard.saves.record(Purpose::Save).count,
+    "rdb_last_bgsave_status" => |facts| status(facts, SaveKind::Save),
+    "rdb_last_bgsave_time_sec" => |facts| last(facts, SaveKind::Save),
+    "rdb_current_bgsave_time_sec" => |facts| current(facts, SaveKind::Save),
+    "rdb_saves" => |facts| facts.gateway.shard.saves.stats(SaveKind::Save).count,
     "aof_enabled" => |_| true,
-    "aof_rewrite_in_progress" => |facts| under_way(facts, Purpose::Rewrite).is_some(),
-    "aof_rewrite_scheduled" => |facts| facts.gateway.shard.saves.next() == Some(Purpose::Rewrite),
-    "aof_last_rewrite_time_sec" => |facts| last(facts, Purpose::Rewrite),
-    "aof_current_rewrite_time_sec" => |facts| current(facts, Purpose::Rewrite),
-    "aof_last_bgrewrite_status" => |facts| status(facts, Purpose::Rewrite),
-    "aof_rewrites" => |facts| facts.gateway.shard.saves.record(Purpose::Rewrite).count,
-    "aof_last_write_status" => |facts| if facts.status.standing.fault.is_none() { "ok" } else { "err" },
+    "aof_rewrite_in_progress" => |facts| in_progress_for(facts, SaveKind::Rewrite).is_some(),
+    "aof_rewrite_scheduled" => |facts| facts.gateway.shard.saves.scheduled() == Some(SaveKind::Rewrite),
+    "aof_last_rewrite_time_sec" => |facts| last(facts, SaveKind::Rewrite),
+    "aof_current_rewrite_time_sec" => |facts| current(facts, SaveKind::Rewrite),
+    "aof_last_bgrewrite_status" => |facts| status(facts, SaveKind::Rewrite),
+    "aof_rewrites" => |facts| facts.gateway.shard.saves.stats(SaveKind::Rewrite).count,
+    "aof_last_write_status" => |facts| if facts.status.raft_state.fault.is_none() { "ok" } else { "err" },
     "quoris_disk_total_bytes" => |facts| Maybe(disk(facts).map(|disk| disk.total)),
     "quoris_disk_free_bytes" => |facts| Maybe(disk(facts).map(|disk| disk.free)),
     "quoris_appendfsync" => |facts| facts.config.appendfsync().as_str(),
@@ -73,27 +73,27 @@ fields! { FIELDS:
     "loading_total_bytes" => |facts| Maybe(facts.load.map(|load| load.total)),
     "loading_loaded_bytes" => |facts| Maybe(facts.load.map(|load| load.loaded)),
     "loading_loaded_perc" => |facts| Maybe(facts.load.map(|load| format!("{:.2}", load.percent()))),
-    "loading_eta_seconds" => |facts| Maybe(facts.load.map(|load| load.left().as_secs())),
+    "loading_eta_seconds" => |facts| Maybe(facts.load.map(|load| load.eta().as_secs())),
 }
 
 /// Returns the usage of the file system that holds the data directory.
 fn disk(facts: &Facts<'_>) -> Option<DiskUse> {
-    facts.gateway.observe.process().disk(facts.config.dir())
+    facts.gateway.instruments.process().disk(facts.config.dir())
 }
 
 /// Returns how long a snapshot with this purpose has been running. Automatic snapshots count as
 /// saves.
-fn under_way(facts: &Facts<'_>, purpose: Purpose) -> Option<Duration> {
+fn in_progress_for(facts: &Facts<'_>, purpose: SaveKind) -> Option<Duration> {
     let since = match facts.gateway.shard.saves.job() {
-        Some(job) => (job.purpose == purpose).then_some(job.since),
-        None => facts.saving.since.filter(|_| purpose == Purpose::Save),
+        Some(job) => (job.kind == purpose).then_some(job.since),
+        None => facts.saving.since.filter(|_| purpose == SaveKind::Save),
     };
     Some(since?.elapsed())
 }
 
-fn status(facts: &Facts<'_>, purpose: Purpose) -> &'static str {
-    let is_failing = purpose == Purpose::Save && facts.saving.is_failing;
-    if is_failing || facts.gateway.shard.saves.record(purpose).failed { "err" } else { "ok" }
+fn status(facts: &Facts<'_>, purpose: SaveKind) -> &'static str {
+    let is_failing = purpose == SaveKind::Save && facts.saving.is_failing;
+    if is_failing || facts.gateway.shard.saves.stats(purpose).failed { "err" } else { "ok" }
 }
 
 /// Returns the keys written so far and the total keys of the snapshot in progress.
@@ -103,13 +103,13 @@ fn keys(facts: &Facts<'_>) -> (u64, u64) {
 }
 
 /// Returns the duration of the last snapshot in seconds, or -1.
-fn last(facts: &Facts<'_>, purpose: Purpose) -> i64 {
-    seconds(facts.gateway.shard.saves.record(purpose).took)
+fn last(facts: &Facts<'_>, purpose: SaveKind) -> i64 {
+    seconds(facts.gateway.shard.saves.stats(purpose).last_duration)
 }
 
 /// Returns the duration of the running snapshot in seconds, or -1.
-fn current(facts: &Facts<'_>, purpose: Purpose) -> i64 {
-    seconds(under_way(facts, purpose))
+fn current(facts: &Facts<'_>, purpose: SaveKind) -> i64 {
+    seconds(in_progress_for(facts, purpose))
 }
 
 fn seconds(time: Option<Duration>) -> i64 {

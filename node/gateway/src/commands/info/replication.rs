@@ -8,7 +8,7 @@ use quoris_consensus::{LogPosition, Role};
 
 use super::facts::Facts;
 use super::{Maybe, Section, fields};
-use crate::upstream::Link;
+use crate::upstream::MasterLink;
 
 pub(super) const SECTION: Section = Section {
     name: "replication",
@@ -24,17 +24,17 @@ fields! { FIELDS:
     "master_host" => |facts| of_follower(facts, leader(facts).map_or_else(String::new, |(host, _)| host)),
     "master_port" => |facts| of_follower(facts, leader(facts).map_or(0, |(_, port)| port)),
     "master_link_status" => |facts| {
-        let is_up = link(facts).map_or(facts.status.standing.leader.is_some(), |it| it == Link::Up);
+        let is_up = link(facts).map_or(facts.status.raft_state.leader.is_some(), |it| it == MasterLink::Up);
         of_follower(facts, if is_up { "up" } else { "down" })
     },
-    "master_sync_in_progress" => |facts| of_follower(facts, link(facts) == Some(Link::Syncing)),
-    "quoris_master_link_problem" => |facts| Maybe(facts.gateway.upstream.problem.borrow().clone()),
+    "master_sync_in_progress" => |facts| of_follower(facts, link(facts) == Some(MasterLink::Syncing)),
+    "quoris_master_link_problem" => |facts| Maybe(facts.gateway.upstream.last_error.borrow().clone()),
     "slave_read_repl_offset" => |facts| offset(facts, facts.status.last_index.unwrap_or(0)),
     "slave_repl_offset" => |facts| offset(facts, index(facts.status.applied)),
     "slave_priority" => |facts| of_follower(facts, 100_u32),
     "slave_read_only" => |facts| of_follower(facts, true),
     "replica_announced" => |facts| of_follower(facts, true),
-    "connected_slaves" => |facts| reachable(facts).count() + facts.gateway.replicas.followers().len(),
+    "connected_slaves" => |facts| known_followers(facts).count() + facts.gateway.psync.replicas().len(),
     "master_failover_state" => |_| "no-failover",
     "master_replid" => |facts| facts.gateway.identity.shard.clone(),
     "master_replid2" => |_| "0".repeat(40),
@@ -46,7 +46,7 @@ fields! { FIELDS:
     "repl_backlog_histlen" => |facts| {
         facts.status.last_index.unwrap_or(0).saturating_sub(index(facts.status.purged))
     },
-    "quoris_role" => |facts| match facts.status.standing.role {
+    "quoris_role" => |facts| match facts.status.raft_state.role {
         _ if facts.gateway.shard.is_recovering() => "recovering",
         Role::Learner => "learner",
         Role::Follower => "follower",
@@ -55,10 +55,10 @@ fields! { FIELDS:
         Role::Stopped => "stopped",
     },
     "quoris_stream_id" => |facts| {
-        facts.gateway.shard.engine.borrow().feed().map_or("none", |feed| feed.name()).to_owned()
+        facts.gateway.shard.engine.borrow().replication_stream().map_or("none", |feed| feed.name()).to_owned()
     },
     "quoris_stream_offset" => |facts| {
-        facts.gateway.shard.engine.borrow().feed().map_or(0, |feed| feed.end)
+        facts.gateway.shard.engine.borrow().replication_stream().map_or(0, |feed| feed.end)
     },
     "quoris_draining" => |facts| facts.gateway.cluster().is_drained(),
     "quoris_clock_skew_ms" => |facts| {
@@ -66,15 +66,15 @@ fields! { FIELDS:
         Maybe(skew.map(|skew| skew.quorum_offset_ms().saturating_neg().to_string()))
     },
     "quoris_time_ahead_ms" => |facts| facts.gateway.shard.time_ahead_ms(),
-    "quoris_term" => |facts| facts.status.standing.term,
-    "quoris_voters" => |facts| facts.status.standing.voters.len(),
-    "quoris_learners" => |facts| facts.status.standing.learners.len(),
+    "quoris_term" => |facts| facts.status.raft_state.term,
+    "quoris_voters" => |facts| facts.status.raft_state.voters.len(),
+    "quoris_learners" => |facts| facts.status.raft_state.learners.len(),
     "quoris_last_index" => |facts| facts.status.last_index.unwrap_or(0),
     "quoris_commit_index" => |facts| index(facts.status.committed),
     "quoris_applied_index" => |facts| index(facts.status.applied),
-    "quoris_verified_index" => |facts| facts.gateway.cluster().comparison().index,
-    "quoris_nodes_wrong" => |facts| facts.gateway.cluster().comparison().wrong.len(),
-    "quoris_nodes_at_odds" => |facts| facts.gateway.cluster().comparison().at_odds.len(),
+    "quoris_verified_index" => |facts| facts.gateway.cluster().compare_digests().index,
+    "quoris_nodes_wrong" => |facts| facts.gateway.cluster().compare_digests().diverged.len(),
+    "quoris_nodes_at_odds" => |facts| facts.gateway.cluster().compare_digests().undecided.len(),
 }
 
 fn index(position: Option<LogPosition>) -> u64 {
@@ -86,10 +86,10 @@ fn of_follower<T>(facts: &Facts<'_>, value: T) -> Maybe<T> {
 }
 
 fn is_master(facts: &Facts<'_>) -> bool {
-    facts.leads && link(facts).is_none()
+    facts.is_leader && link(facts).is_none()
 }
 
-fn link(facts: &Facts<'_>) -> Option<Link> {
+fn link(facts: &Facts<'_>) -> Option<MasterLink> {
     facts.gateway.upstream.link.get()
 }
 
@@ -99,14 +99,14 @@ fn offset(facts: &Facts<'_>, index: u64) -> Maybe<u64> {
 }
 
 fn leader(facts: &Facts<'_>) -> Option<(String, u16)> {
-    let elected = || facts.gateway.routes().client_address(facts.status.standing.leader?, false);
+    let elected = || facts.gateway.routes().client_address(facts.status.raft_state.leader?, false);
     facts.gateway.upstream.master().or_else(elected)
 }
 
 /// Returns the address and replicated index of each follower whose address is known.
-fn reachable<'a>(facts: &'a Facts<'_>) -> impl Iterator<Item = (String, u16, u64)> + 'a {
+fn known_followers<'a>(facts: &'a Facts<'_>) -> impl Iterator<Item = (String, u16, u64)> + 'a {
     let routes = facts.gateway.routes();
-    let replicated = facts.status.replicated.iter().filter(|_| facts.leads);
+    let replicated = facts.status.replicated.iter().filter(|_| facts.is_leader);
     replicated.filter_map(move |(node, position)| {
         let (host, port) = routes.client_address(*node, false)?;
         Some((host, port, index(*position)))
@@ -114,21 +114,21 @@ fn reachable<'a>(facts: &'a Facts<'_>) -> impl Iterator<Item = (String, u16, u64
 }
 
 fn followers(facts: &Facts<'_>, out: &mut String) {
-    for (number, (host, port, offset)) in reachable(facts).enumerate() {
+    for (number, (host, port, offset)) in known_followers(facts).enumerate() {
         let _ = write!(
             out,
             "slave{number}:ip={host},port={port},state=online,offset={offset},lag=0\r\n"
         );
     }
-    let (gateway, first) = (facts.gateway, reachable(facts).count());
-    for (number, session) in gateway.replicas.followers().iter().enumerate() {
-        let link = session.link.borrow();
+    let (gateway, first) = (facts.gateway, known_followers(facts).count());
+    for (number, session) in gateway.psync.replicas().iter().enumerate() {
+        let link = session.replica_link.borrow();
         let Some(link) = link.as_deref() else { continue };
         let host = link.address.clone().unwrap_or_else(|| session.peer.ip().to_string());
         let (number, port, state) = (first + number, link.port, link.state());
         let offset = gateway.index_at_replica(link);
-        let lag = (facts.now_us / 1000).saturating_sub(link.heard_ms) / 1000;
-        let lag = if link.heard_ms == 0 { 0 } else { lag };
+        let lag = (facts.now_us / 1000).saturating_sub(link.last_ack_ms) / 1000;
+        let lag = if link.last_ack_ms == 0 { 0 } else { lag };
         let _ = write!(
             out,
             "slave{number}:ip={host},port={port},state={state},offset={offset},lag={lag},type=replica\r\n"

@@ -42,7 +42,7 @@ pub(super) const SECTION: Section = Section {
         "reply_buffer_shrinks",
         "reply_buffer_expands",
     ],
-    lines: steps,
+    lines: background_tasks,
 };
 
 pub(super) const HOTKEYS: Section = Section {
@@ -57,9 +57,9 @@ pub(super) const HOTKEYS: Section = Section {
 /// Empty before the first `HOTKEYS START` and after `HOTKEYS RESET`. The overhead of tracking is not
 /// measured.
 fn hotkeys(facts: &Facts<'_>, out: &mut String) {
-    facts.gateway.end_search_if_due();
-    let hotkeys = &facts.gateway.observe.hotkeys;
-    if hotkeys.search.borrow().is_some() {
+    facts.gateway.stop_hotkeys_if_due();
+    let hotkeys = &facts.gateway.instruments.hotkeys;
+    if hotkeys.tracker.borrow().is_some() {
         let active = u8::from(hotkeys.is_on());
         let _ = write!(out, "hotkeys-tracking-active:{active}\r\nhotkeys-cmd-cpu-time:0\r\n");
     }
@@ -97,12 +97,12 @@ fields! { FIELDS:
     "client_query_buffer_limit_disconnections" => |facts| facts.gateway.stats.closed_for_input.get(),
     "evicted_clients" => |facts| facts.gateway.stats.evicted_clients.get(),
     "client_output_buffer_limit_disconnections" => |facts| facts.gateway.stats.closed_for_output.get(),
-    "eventloop_cycles" => |facts| facts.gateway.stats.turns.get(),
+    "eventloop_cycles" => |facts| facts.gateway.stats.event_loop_cycles.get(),
     "eventloop_duration_sum" => |facts| busy_micros(facts),
     "eventloop_duration_cmd_sum" => |facts| facts.gateway.stats.commands_time().as_micros() as u64,
-    "instantaneous_eventloop_cycles_per_sec" => |facts| rate(facts.gateway, Counter::Turns),
+    "instantaneous_eventloop_cycles_per_sec" => |facts| rate(facts.gateway, Counter::EventLoopCycles),
     "instantaneous_eventloop_duration_usec" => |facts| {
-        busy_micros(facts) / facts.gateway.stats.turns.get().max(1)
+        busy_micros(facts) / facts.gateway.stats.event_loop_cycles.get().max(1)
     },
     "acl_access_denied_auth" => |facts| denied(facts, Reason::Auth),
     "acl_access_denied_cmd" => |facts| denied(facts, Reason::Command),
@@ -130,7 +130,7 @@ fn busy_micros(facts: &Facts<'_>) -> u64 {
 }
 
 /// Appends a line with the time spent on each background task.
-fn steps(facts: &Facts<'_>, out: &mut String) {
+fn background_tasks(facts: &Facts<'_>, out: &mut String) {
     facts.gateway.shard.budget.each(|name, spent| {
         let _ = write!(
             out,
@@ -145,7 +145,7 @@ fn steps(facts: &Facts<'_>, out: &mut String) {
 }
 
 fn rate(gateway: &Gateway, counter: Counter) -> u64 {
-    gateway.observe.rates.borrow().per_second(counter)
+    gateway.instruments.rates.borrow().per_second(counter)
 }
 
 fn kilobytes(bytes: u64) -> String {

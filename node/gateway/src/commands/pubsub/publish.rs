@@ -4,13 +4,13 @@ use quoris_engine::spec::{Channels, Flags, string};
 use quoris_engine::{Args, Result};
 use quoris_resp::Writer;
 
-use super::{FLAGS, SHARD_CHANNEL, about_channels, shard_channels};
-use crate::pubsub::{Kind, Own};
+use super::{FLAGS, SHARD_CHANNEL, pubsub_spec, shard_channels};
+use crate::pubsub::{Kind, Publisher};
 use crate::registry::{NodeCommand, NodeCx, Outcome};
 
 /// PUBLISH channel message
 pub(super) const PUBLISH: NodeCommand = NodeCommand::new(
-    about_channels("publish", "2.0.0", "Sends a message to the subscribers of a channel.")
+    pubsub_spec("publish", "2.0.0", "Sends a message to the subscribers of a channel.")
         .args(&[string("channel"), string("message")])
         .channels(Channels::One)
         .differs("Returns 0 in a script, because the number of subscribers differs between replicas.")
@@ -21,7 +21,7 @@ pub(super) const PUBLISH: NodeCommand = NodeCommand::new(
 
 /// SPUBLISH shardchannel message
 pub(super) const SPUBLISH: NodeCommand = NodeCommand::new(
-    about_channels("spublish", "7.0.0", "Sends a message to the subscribers of a shard channel.")
+    pubsub_spec("spublish", "7.0.0", "Sends a message to the subscribers of a shard channel.")
         .args(&[SHARD_CHANNEL, string("message")])
         .keys(shard_channels(0))
         .channels(Channels::One)
@@ -43,9 +43,9 @@ fn spublish(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resu
 
 fn send(cx: &NodeCx<'_>, kind: Kind, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
     // Inside `EXEC` this reply is an array element, so no message may be written after it.
-    let is_alone = !cx.session.in_exec.get();
+    let is_top_level = !cx.session.in_exec.get();
     let mut messages = Vec::new();
-    let own = is_alone.then_some(Own { id: cx.session.id, messages: &mut messages });
+    let own = is_top_level.then_some(Publisher { id: cx.session.id, messages: &mut messages });
     let sent = cx.gateway.publish(kind, &args[1], &args[2], own);
     reply.count(sent);
     // As in Redis 7.2 and later, a client that publishes to itself gets the reply before the

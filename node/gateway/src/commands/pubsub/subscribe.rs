@@ -6,14 +6,14 @@ use quoris_engine::spec::{Channels, Flags, Spec, pattern, string};
 use quoris_engine::{Args, Result};
 use quoris_resp::Writer;
 
-use super::{FLAGS, SHARD_CHANNEL, about_channels, shard_channels};
+use super::{FLAGS, SHARD_CHANNEL, pubsub_spec, shard_channels};
 use crate::pubsub::Kind;
 use crate::registry::{NodeCommand, NodeCx, Outcome};
-use crate::replies;
+use crate::node_error;
 use crate::users::check_subscriptions;
 
 const fn sub(name: &'static str, since: &'static str, summary: &'static str) -> Spec {
-    about_channels(name, since, summary).flags(FLAGS.or(Flags::NOSCRIPT))
+    pubsub_spec(name, since, summary).flags(FLAGS.or(Flags::NOSCRIPT))
 }
 
 /// SUBSCRIBE channel [channel ...]
@@ -22,7 +22,7 @@ pub(super) const SUBSCRIBE: NodeCommand = NodeCommand::new(
         .args(&[string("channel").multiple()])
         .channels(Channels::All)
         .complexity("O(N) where N is the number of channels to subscribe to."),
-    |cx, args, reply| enter(cx, Kind::Channel, args, reply),
+    |cx, args, reply| subscribe(cx, Kind::Channel, args, reply),
 );
 
 /// PSUBSCRIBE pattern [pattern ...]
@@ -35,7 +35,7 @@ pub(super) const PSUBSCRIBE: NodeCommand = NodeCommand::new(
     .args(&[pattern("pattern").multiple()])
     .channels(Channels::Patterns)
     .complexity("O(N) where N is the number of patterns to subscribe to."),
-    |cx, args, reply| enter(cx, Kind::Pattern, args, reply),
+    |cx, args, reply| subscribe(cx, Kind::Pattern, args, reply),
 );
 
 /// SSUBSCRIBE shardchannel [shardchannel ...]
@@ -45,7 +45,7 @@ pub(super) const SSUBSCRIBE: NodeCommand = NodeCommand::new(
         .keys(shard_channels(-1))
         .channels(Channels::All)
         .complexity("O(N) where N is the number of shard channels to subscribe to."),
-    |cx, args, reply| enter(cx, Kind::Shard, args, reply),
+    |cx, args, reply| subscribe(cx, Kind::Shard, args, reply),
 );
 
 /// UNSUBSCRIBE [channel [channel ...]]
@@ -53,7 +53,7 @@ pub(super) const UNSUBSCRIBE: NodeCommand = NodeCommand::new(
     sub("unsubscribe", "2.0.0", "Unsubscribes from channels.")
         .args(&[string("channel").optional().multiple()])
         .complexity("O(N) where N is the number of clients already subscribed to a channel."),
-    |cx, args, reply| leave(cx, Kind::Channel, args, reply),
+    |cx, args, reply| unsubscribe(cx, Kind::Channel, args, reply),
 );
 
 /// PUNSUBSCRIBE [pattern [pattern ...]]
@@ -61,7 +61,7 @@ pub(super) const PUNSUBSCRIBE: NodeCommand = NodeCommand::new(
     sub("punsubscribe", "2.0.0", "Unsubscribes from patterns.")
         .args(&[pattern("pattern").optional().multiple()])
         .complexity("O(N+M) where N is the number of patterns the client is already subscribed and M is the number of total patterns subscribed in the system (by any client)."),
-    |cx, args, reply| leave(cx, Kind::Pattern, args, reply),
+    |cx, args, reply| unsubscribe(cx, Kind::Pattern, args, reply),
 );
 
 /// SUNSUBSCRIBE [shardchannel [shardchannel ...]]
@@ -70,12 +70,12 @@ pub(super) const SUNSUBSCRIBE: NodeCommand = NodeCommand::new(
         .args(&[SHARD_CHANNEL.optional().multiple()])
         .keys(shard_channels(-1))
         .complexity("O(N) where N is the number of clients already subscribed to a shard channel."),
-    |cx, args, reply| leave(cx, Kind::Shard, args, reply),
+    |cx, args, reply| unsubscribe(cx, Kind::Shard, args, reply),
 );
 
-fn enter(cx: &NodeCx<'_>, kind: Kind, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
+fn subscribe(cx: &NodeCx<'_>, kind: Kind, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
     if kind == Kind::Shard && cx.session.in_exec.get() {
-        return Err(replies::SSUBSCRIBE_DENIED);
+        return Err(node_error::SSUBSCRIBE_DENIED);
     }
     let names: Vec<Rc<[u8]>> = args.from(1).map(Rc::from).collect();
     let hub = &cx.gateway.pubsub;
@@ -83,23 +83,23 @@ fn enter(cx: &NodeCx<'_>, kind: Kind, args: Args<'_>, reply: &mut Writer<'_>) ->
     let announced =
         if cx.session.in_exec.get() { None } else { hub.announce(cx.gateway, kind, &names) };
     let Some(announcement) = announced else {
-        hub.enter(cx.session, kind, &names, reply);
+        hub.subscribe(cx.session, kind, &names, reply);
         return Ok(Outcome::Pushed);
     };
     let (gateway, session) = (Rc::clone(cx.gateway), Rc::clone(cx.session));
-    Ok(Outcome::Later(Box::pin(async move {
-        announcement.settled().await;
+    Ok(Outcome::Async(Box::pin(async move {
+        announcement.acknowledged().await;
         gateway.reply(&session, |reply| {
-            gateway.pubsub.enter(&session, kind, announcement.names(), reply);
+            gateway.pubsub.subscribe(&session, kind, announcement.names(), reply);
         });
         check_subscriptions(&session);
         Ok(())
     })))
 }
 
-fn leave(cx: &NodeCx<'_>, kind: Kind, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
+fn unsubscribe(cx: &NodeCx<'_>, kind: Kind, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
     let names: Vec<&[u8]> = args.from(1).collect();
     let names = Some(&names[..]).filter(|names| !names.is_empty());
-    cx.gateway.pubsub.leave(cx.session, kind, names, reply);
+    cx.gateway.pubsub.unsubscribe(cx.session, kind, names, reply);
     Ok(Outcome::Pushed)
 }

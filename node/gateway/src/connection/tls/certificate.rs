@@ -23,13 +23,13 @@ const GENERALIZED_TIME: u8 = 0x18;
 /// Returns `notBefore` and `notAfter` in the form `2050-12-31T23:59:59`, or `None` if the input is
 /// malformed.
 pub(super) fn validity(certificate: &[u8]) -> Option<[String; 2]> {
-    let dates = &mut expect(&mut behind_issuer(certificate)?, SEQUENCE)?;
+    let dates = &mut expect(&mut after_issuer(certificate)?, SEQUENCE)?;
     Some([time(dates)?, time(dates)?])
 }
 
 /// Returns the first common name of the certificate's subject.
 pub(super) fn common_name(certificate: &[u8]) -> Option<&[u8]> {
-    let rest = &mut behind_issuer(certificate)?;
+    let rest = &mut after_issuer(certificate)?;
     next(rest)?;
     let subject = &mut expect(rest, SEQUENCE)?;
     loop {
@@ -42,7 +42,7 @@ pub(super) fn common_name(certificate: &[u8]) -> Option<&[u8]> {
     }
 }
 
-fn behind_issuer(certificate: &[u8]) -> Option<&[u8]> {
+fn after_issuer(certificate: &[u8]) -> Option<&[u8]> {
     let certificate = &mut expect(&mut &*certificate, SEQUENCE)?;
     let certificate = &mut expect(certificate, SEQUENCE)?;
     if certificate.first() == Some(&VERSION) {

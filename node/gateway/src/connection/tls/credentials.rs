@@ -5,7 +5,7 @@ use std::fmt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use quoris_config::{CertificateDemand, Config};
+use quoris_config::{TlsClientAuth, Config};
 use quoris_storage::{Disk, read_file, utc};
 use rustls::crypto::{CryptoProvider, ring};
 use rustls::pki_types::pem::PemObject as _;
@@ -23,8 +23,8 @@ use super::certificate::validity;
 
 const CERTIFICATE: &str = "tls-cert-file";
 const KEY: &str = "tls-key-file";
-const AUTHORITIES: &str = "tls-ca-cert-file";
-const AUTHORITY_DIR: &str = "tls-ca-cert-dir";
+const CA_FILE: &str = "tls-ca-cert-file";
+const CA_DIR: &str = "tls-ca-cert-dir";
 
 /// An invalid TLS configuration for client connections.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -33,15 +33,15 @@ pub struct TlsError {
     pub directive: &'static str,
     /// The offending file; empty if the error concerns no file.
     pub path: PathBuf,
-    pub problem: String,
+    pub message: String,
 }
 
 impl TlsError {
     /// Formats the error without the directive's name.
     pub(crate) fn reason(&self) -> String {
         match self.path.to_str() {
-            Some("") => self.problem.clone(),
-            _ => format!("{}: {}", self.path.display(), self.problem),
+            Some("") => self.message.clone(),
+            _ => format!("{}: {}", self.path.display(), self.message),
         }
     }
 }
@@ -64,22 +64,22 @@ struct File {
 
 impl File {
     fn read(disk: &dyn Disk, directive: &'static str, path: &Path) -> Result<Self, TlsError> {
-        let error = |problem| TlsError { directive, path: path.to_owned(), problem };
+        let error = |problem| TlsError { directive, path: path.to_owned(), message: problem };
         let bytes = read_file(disk, path).map_err(|source| error(source.to_string()))?;
         Ok(File { directive, path: path.to_owned(), bytes })
     }
 
-    fn wrong(&self, problem: impl Into<String>) -> TlsError {
+    fn invalid(&self, error: impl Into<String>) -> TlsError {
         let (directive, path) = (self.directive, self.path.clone());
-        TlsError { directive, path, problem: problem.into() }
+        TlsError { directive, path, message: error.into() }
     }
 
     fn certificates(&self) -> Result<Vec<CertificateDer<'static>>, TlsError> {
         let certificates =
             CertificateDer::pem_slice_iter(&self.bytes).collect::<Result<Vec<_>, _>>();
-        let certificates = certificates.map_err(|error| self.wrong(error.to_string()))?;
+        let certificates = certificates.map_err(|error| self.invalid(error.to_string()))?;
         if certificates.is_empty() {
-            return Err(self.wrong("the file contains no PEM certificate"));
+            return Err(self.invalid("the file contains no PEM certificate"));
         }
         Ok(certificates)
     }
@@ -89,38 +89,38 @@ impl File {
 pub(super) struct Credentials {
     certificate: File,
     key: File,
-    authorities: Vec<File>,
+    ca_files: Vec<File>,
 }
 
 impl Credentials {
     pub(super) fn read(config: &Config, disk: &dyn Disk) -> Result<Self, TlsError> {
-        let needed = |directive, path: Option<&Path>| match path {
+        let required = |directive, path: Option<&Path>| match path {
             Some(path) => File::read(disk, directive, path),
             None => Err(missing(directive, "required when tls-port is set")),
         };
-        let certificate = needed(CERTIFICATE, config.tls_cert_file())?;
-        let key = needed(KEY, config.tls_key_file())?;
-        let mut authorities = Vec::new();
-        if config.tls_auth_clients() != CertificateDemand::None {
+        let certificate = required(CERTIFICATE, config.tls_cert_file())?;
+        let key = required(KEY, config.tls_key_file())?;
+        let mut ca_files = Vec::new();
+        if config.tls_auth_clients() != TlsClientAuth::None {
             if let Some(path) = config.tls_ca_cert_file() {
-                authorities.push(File::read(disk, AUTHORITIES, path)?);
+                ca_files.push(File::read(disk, CA_FILE, path)?);
             }
             if let Some(dir) = config.tls_ca_cert_dir() {
-                authorities.extend(files_in(disk, dir)?);
+                ca_files.extend(files_in(disk, dir)?);
             }
-            if authorities.is_empty() {
-                let problem = "this or tls-ca-cert-dir is required to verify client certificates; set \
+            if ca_files.is_empty() {
+                let error = "this or tls-ca-cert-dir is required to verify client certificates; set \
                  tls-auth-clients no to request none";
-                return Err(missing(AUTHORITIES, problem));
+                return Err(missing(CA_FILE, error));
             }
         }
-        Ok(Credentials { certificate, key, authorities })
+        Ok(Credentials { certificate, key, ca_files })
     }
 
     /// Returns a hash of all file contents, for detecting changes.
     pub(super) fn fingerprint(&self) -> [u8; 32] {
         let mut digest = Sha256::new();
-        for file in [&self.certificate, &self.key].into_iter().chain(&self.authorities) {
+        for file in [&self.certificate, &self.key].into_iter().chain(&self.ca_files) {
             digest.update(file.bytes.len().to_le_bytes());
             digest.update(&file.bytes);
         }
@@ -128,25 +128,25 @@ impl Credentials {
     }
 
     /// Returns the server certificate's expiration time, in milliseconds since the Unix epoch.
-    pub(super) fn end_ms(&self) -> Option<u64> {
+    pub(super) fn expires_at_ms(&self) -> Option<u64> {
         let certificates = self.certificate.certificates().ok()?;
         let [_, end] = validity(certificates.first()?)?;
         utc::parse(&end)
     }
 
     /// Returns an error if the server certificate is expired or not yet valid at `now_ms`.
-    pub(super) fn untimely(&self, now_ms: u64) -> Option<TlsError> {
+    pub(super) fn validity_error(&self, now_ms: u64) -> Option<TlsError> {
         let certificates = self.certificate.certificates().ok()?;
         let [begin, end] = validity(certificates.first()?)?;
         let now = utc::format(now_ms);
         if now < begin {
             return Some(
-                self.certificate.wrong(format!("the certificate is not valid before {begin}Z")),
+                self.certificate.invalid(format!("the certificate is not valid before {begin}Z")),
             );
         }
         // `notAfter` is inclusive.
-        let is_over = now.get(..end.len()).is_some_and(|now| now > &*end);
-        is_over.then(|| self.certificate.wrong(format!("the certificate expired at {end}Z")))
+        let is_expired = now.get(..end.len()).is_some_and(|now| now > &*end);
+        is_expired.then(|| self.certificate.invalid(format!("the certificate expired at {end}Z")))
     }
 
     /// Builds the rustls server configuration.
@@ -156,23 +156,23 @@ impl Credentials {
             .with_protocol_versions(&versions(config))
             .map_err(|error| missing("tls-ciphersuites", &error.to_string()))?;
         let builder = match config.tls_auth_clients() {
-            CertificateDemand::None => builder.with_no_client_auth(),
+            TlsClientAuth::None => builder.with_no_client_auth(),
             demand => {
                 let verifier = self.verifier(provider)?;
                 let verifier = match demand {
-                    CertificateDemand::Optional => verifier.allow_unauthenticated(),
+                    TlsClientAuth::Optional => verifier.allow_unauthenticated(),
                     _ => verifier,
                 };
                 let verifier = verifier.build();
-                let unfit = |error: rustls::server::VerifierBuilderError| {
-                    self.authorities[0].wrong(error.to_string())
+                let to_tls_error = |error: rustls::server::VerifierBuilderError| {
+                    self.ca_files[0].invalid(error.to_string())
                 };
-                builder.with_client_cert_verifier(verifier.map_err(unfit)?)
+                builder.with_client_cert_verifier(verifier.map_err(to_tls_error)?)
             }
         };
         let certificates = self.certificate.certificates()?;
         let server = builder.with_single_cert(certificates, self.private_key()?);
-        let mut server = server.map_err(|error| self.unfit(&error))?;
+        let mut server = server.map_err(|error| self.attribute_error(&error))?;
         server.ignore_client_order = config.tls_prefer_server_ciphers();
         if config.tls_session_caching() {
             server.session_storage = ServerSessionMemoryCache::new(config.tls_session_cache_size());
@@ -186,11 +186,11 @@ impl Credentials {
     fn private_key(&self) -> Result<PrivateKeyDer<'static>, TlsError> {
         let text = String::from_utf8_lossy(&self.key.bytes);
         if text.contains("ENCRYPTED") {
-            let problem = "passphrase-protected keys are not supported: decrypt the key with openssl pkey";
-            return Err(self.key.wrong(problem));
+            let error = "passphrase-protected keys are not supported: decrypt the key with openssl pkey";
+            return Err(self.key.invalid(error));
         }
         let key = PrivateKeyDer::from_pem_slice(&self.key.bytes);
-        key.map_err(|_| self.key.wrong("the file contains no PEM private key"))
+        key.map_err(|_| self.key.invalid("the file contains no PEM private key"))
     }
 
     fn verifier(
@@ -198,42 +198,42 @@ impl Credentials {
         provider: Arc<CryptoProvider>,
     ) -> Result<ClientCertVerifierBuilder, TlsError> {
         let mut roots = RootCertStore::empty();
-        for file in &self.authorities {
+        for file in &self.ca_files {
             for certificate in file.certificates()? {
-                roots.add(certificate).map_err(|error| file.wrong(error.to_string()))?;
+                roots.add(certificate).map_err(|error| file.invalid(error.to_string()))?;
             }
         }
         Ok(WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider))
     }
 
     /// Attributes a rustls error to the certificate file or the key file.
-    fn unfit(&self, error: &Error) -> TlsError {
+    fn attribute_error(&self, error: &Error) -> TlsError {
         match error {
             Error::InconsistentKeys(InconsistentKeys::KeyMismatch) => {
                 let certificate = self.certificate.path.display();
-                self.key.wrong(format!("the key does not match the certificate in {certificate}"))
+                self.key.invalid(format!("the key does not match the certificate in {certificate}"))
             }
-            Error::InvalidCertificate(_) => self.certificate.wrong(error.to_string()),
-            _ => self.key.wrong(error.to_string()),
+            Error::InvalidCertificate(_) => self.certificate.invalid(error.to_string()),
+            _ => self.key.invalid(error.to_string()),
         }
     }
 }
 
 /// Reads the certificate files in `dir`, ignoring all other files.
 fn files_in(disk: &dyn Disk, dir: &Path) -> Result<Vec<File>, TlsError> {
-    let refused = |problem| TlsError { directive: AUTHORITY_DIR, path: dir.to_owned(), problem };
-    let names = disk.list(dir).map_err(|error| refused(error.to_string()))?;
+    let dir_error = |problem| TlsError { directive: CA_DIR, path: dir.to_owned(), message: problem };
+    let names = disk.list(dir).map_err(|error| dir_error(error.to_string()))?;
     let files =
-        names.iter().filter_map(|name| File::read(disk, AUTHORITY_DIR, &dir.join(name)).ok());
+        names.iter().filter_map(|name| File::read(disk, CA_DIR, &dir.join(name)).ok());
     let files: Vec<_> = files.filter(|file| file.certificates().is_ok()).collect();
     if files.is_empty() {
-        return Err(refused("the directory contains no PEM certificate".to_owned()));
+        return Err(dir_error("the directory contains no PEM certificate".to_owned()));
     }
     Ok(files)
 }
 
-fn missing(directive: &'static str, problem: &str) -> TlsError {
-    TlsError { directive, path: PathBuf::new(), problem: problem.to_owned() }
+fn missing(directive: &'static str, error: &str) -> TlsError {
+    TlsError { directive, path: PathBuf::new(), message: error.to_owned() }
 }
 
 /// Returns a provider with the allowed cipher suites, in order of preference.
@@ -243,7 +243,7 @@ fn provider(config: &Config) -> CryptoProvider {
     if let Some(names) = config.tls_ciphersuites() {
         let known = std::mem::take(&mut provider.cipher_suites);
         let find =
-            |name| known.iter().find(|suite| format!("{:?}", suite.suite()) == name_here(name));
+            |name| known.iter().find(|suite| format!("{:?}", suite.suite()) == rustls_suite_name(name));
         provider.cipher_suites = names.split(':').filter_map(find).copied().collect();
         let older = known.iter().filter(|suite| suite.tls13().is_none());
         provider.cipher_suites.extend(older);
@@ -252,13 +252,13 @@ fn provider(config: &Config) -> CryptoProvider {
 }
 
 /// Converts a standard TLS 1.3 cipher suite name to rustls's.
-fn name_here(name: &str) -> String {
+fn rustls_suite_name(name: &str) -> String {
     name.replacen("TLS_", "TLS13_", 1)
 }
 
 fn versions(config: &Config) -> Vec<&'static SupportedProtocolVersion> {
-    let told = config.tls_protocols().to_ascii_lowercase();
+    let configured = config.tls_protocols().to_ascii_lowercase();
     let all = [("tlsv1.3", &version::TLS13), ("tlsv1.2", &version::TLS12)];
-    let wanted = all.into_iter().filter(|(name, _)| told.is_empty() || told.contains(name));
+    let wanted = all.into_iter().filter(|(name, _)| configured.is_empty() || configured.contains(name));
     wanted.map(|(_, version)| version).collect()
 }

@@ -23,12 +23,12 @@ use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite};
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
-use super::stream::{Encrypted, poll_send};
+use super::stream::{TlsStream, poll_send};
 
-const PATIENCE: Duration = Duration::from_secs(10);
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Size of one read. It is small so that rustls can buffer any data that follows the last handshake
 /// message.
-const PIECE_BYTES: usize = 4096;
+const READ_BYTES: usize = 4096;
 
 /// Runs handshakes, on the handshake thread if there is one.
 pub(super) struct Handshakes {
@@ -38,15 +38,15 @@ pub(super) struct Handshakes {
 /// The work queue of the handshake thread.
 #[derive(Default)]
 struct Queue {
-    waiting: Mutex<Waiting>,
+    waiting: Mutex<QueueState>,
     changed: Condvar,
 }
 
 #[derive(Default)]
-struct Waiting {
-    begun: VecDeque<Step>,
+struct QueueState {
+    in_progress: VecDeque<Step>,
     new: Vec<Step>,
-    is_over: bool,
+    is_closed: bool,
 }
 
 /// Input from a client, with the connection state that processes it.
@@ -55,10 +55,10 @@ struct Step {
     is_first: bool,
     tls: Box<ServerConnection>,
     message: Vec<u8>,
-    done: oneshot::Sender<Stepped>,
+    done: oneshot::Sender<StepResult>,
 }
 
-type Stepped = (Box<ServerConnection>, Result<(), rustls::Error>);
+type StepResult = (Box<ServerConnection>, Result<(), rustls::Error>);
 
 impl Handshakes {
     /// Starts the handshake thread, which ends when this value is dropped. Handshakes run inline if
@@ -75,7 +75,7 @@ impl Handshakes {
             while let Some(mut step) = steps.next() {
                 // Skip handshakes that have timed out or been aborted.
                 if !step.done.is_closed() {
-                    let result = take_in(&mut step.tls, &step.message);
+                    let result = process_input(&mut step.tls, &step.message);
                     let _ = step.done.send((step.tls, result));
                 }
             }
@@ -87,14 +87,14 @@ impl Handshakes {
     ///
     /// # Errors
     /// Fails on an I/O error, a TLS error or a timeout.
-    pub(super) async fn shake<S: AsyncRead + AsyncWrite + Unpin>(
+    pub(super) async fn accept<S: AsyncRead + AsyncWrite + Unpin>(
         &self,
         stream: S,
         config: Arc<ServerConfig>,
         on_input: impl Fn(usize),
-    ) -> io::Result<Encrypted<S>> {
-        let shaken = timeout(PATIENCE, self.exchange(stream, config, on_input)).await;
-        shaken.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
+    ) -> io::Result<TlsStream<S>> {
+        let result = timeout(HANDSHAKE_TIMEOUT, self.exchange(stream, config, on_input)).await;
+        result.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
     }
 
     async fn exchange<S: AsyncRead + AsyncWrite + Unpin>(
@@ -102,15 +102,15 @@ impl Handshakes {
         mut stream: S,
         config: Arc<ServerConfig>,
         on_input: impl Fn(usize),
-    ) -> io::Result<Encrypted<S>> {
+    ) -> io::Result<TlsStream<S>> {
         let mut tls = Box::new(ServerConnection::new(config).map_err(io::Error::other)?);
         let (mut is_first, mut received) = (true, 0);
         loop {
             poll_fn(|cx| poll_send(&mut stream, &mut tls, cx)).await?;
             if !tls.is_handshaking() {
-                return Ok(Encrypted::new(stream, tls));
+                return Ok(TlsStream::new(stream, tls));
             }
-            let mut message = Vec::with_capacity(PIECE_BYTES);
+            let mut message = Vec::with_capacity(READ_BYTES);
             if stream.read_buf(&mut message).await? == 0 {
                 return Err(io::ErrorKind::UnexpectedEof.into());
             }
@@ -131,9 +131,9 @@ impl Handshakes {
         mut tls: Box<ServerConnection>,
         message: Vec<u8>,
         is_first: bool,
-    ) -> io::Result<Stepped> {
+    ) -> io::Result<StepResult> {
         let Some(queue) = &self.queue else {
-            let result = take_in(&mut tls, &message);
+            let result = process_input(&mut tls, &message);
             return Ok((tls, result));
         };
         let (done, stepped) = oneshot::channel();
@@ -145,7 +145,7 @@ impl Handshakes {
 impl Drop for Handshakes {
     fn drop(&mut self) {
         if let Some(queue) = &self.queue {
-            queue.change(|waiting| waiting.is_over = true);
+            queue.change(|waiting| waiting.is_closed = true);
         }
     }
 }
@@ -153,11 +153,11 @@ impl Drop for Handshakes {
 impl Queue {
     fn push(&self, step: Step) {
         self.change(|waiting| {
-            if step.is_first { waiting.new.push(step) } else { waiting.begun.push_back(step) }
+            if step.is_first { waiting.new.push(step) } else { waiting.in_progress.push_back(step) }
         });
     }
 
-    fn change(&self, change: impl FnOnce(&mut Waiting)) {
+    fn change(&self, change: impl FnOnce(&mut QueueState)) {
         change(&mut self.waiting.lock().expect("no panic while held"));
         self.changed.notify_one();
     }
@@ -165,8 +165,8 @@ impl Queue {
     /// Blocks until there is a step to process. Returns `None` once the queue is closed.
     fn next(&self) -> Option<Step> {
         let mut waiting = self.waiting.lock().expect("no panic while held");
-        while !waiting.is_over {
-            if let Some(step) = waiting.begun.pop_front().or_else(|| waiting.new.pop()) {
+        while !waiting.is_closed {
+            if let Some(step) = waiting.in_progress.pop_front().or_else(|| waiting.new.pop()) {
                 return Some(step);
             }
             waiting = self.changed.wait(waiting).expect("no panic while held");
@@ -175,7 +175,7 @@ impl Queue {
     }
 }
 
-fn take_in(tls: &mut ServerConnection, message: &[u8]) -> Result<(), rustls::Error> {
+fn process_input(tls: &mut ServerConnection, message: &[u8]) -> Result<(), rustls::Error> {
     let mut rest = message;
     while !rest.is_empty() {
         let taken = tls.read_tls(&mut rest);

@@ -21,39 +21,39 @@ use std::sync::Arc;
 use quoris_config::Config;
 use quoris_consensus::{Offload, Transport};
 use quoris_storage::Disk;
-use quoris_world::{Clock, World};
+use quoris_world::{Clock, Env};
 use rustls::ServerConfig;
 use tokio::io::{AsyncRead, AsyncWrite};
 
 use self::credentials::Credentials;
 pub use self::credentials::TlsError;
 use self::handshake::Handshakes;
-use self::stream::Encrypted;
+use self::stream::TlsStream;
 
 /// The node's TLS state for client connections.
 pub struct Tls {
     disk: Arc<dyn Disk>,
     clock: Rc<dyn Clock>,
     offload: Offload,
-    in_force: RefCell<Option<InForce>>,
+    active: RefCell<Option<ActiveTls>>,
     /// The state of the files at the last check, if it differs from the active configuration.
-    seen: Cell<Option<Seen>>,
+    pending: Cell<Option<PendingReload>>,
 }
 
-struct InForce {
+struct ActiveTls {
     server: Arc<ServerConfig>,
     handshakes: Rc<Handshakes>,
     fingerprint: [u8; 32],
-    end_ms: Option<u64>,
+    expires_at_ms: Option<u64>,
 }
 
 /// Changed files that have not been activated, identified by their fingerprint.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Seen {
+enum PendingReload {
     /// Seen at one check so far. Not all files may have been replaced yet.
-    Once([u8; 32]),
+    Changed([u8; 32]),
     /// Invalid; the error has been logged.
-    Refused([u8; 32]),
+    Invalid([u8; 32]),
     /// Unreadable; the error has been logged.
     Unreadable,
 }
@@ -63,21 +63,21 @@ impl Tls {
     ///
     /// # Errors
     /// Fails with the offending file or directive.
-    pub fn start<T: Transport>(config: &Config, world: &World<T>) -> Result<Self, TlsError> {
+    pub fn start<T: Transport>(config: &Config, env: &Env<T>) -> Result<Self, TlsError> {
         let tls = Tls {
-            disk: Arc::clone(&world.disk),
-            clock: Rc::clone(&world.clock),
-            offload: world.offload,
-            in_force: RefCell::default(),
-            seen: Cell::default(),
+            disk: Arc::clone(&env.disk),
+            clock: Rc::clone(&env.clock),
+            offload: env.offload,
+            active: RefCell::default(),
+            pending: Cell::default(),
         };
         if config.tls_port() != 0 {
             let credentials = Credentials::read(config, &*tls.disk)?;
-            if let Some(problem) = credentials.untimely(tls.clock.unix_ms()) {
+            if let Some(error) = credentials.validity_error(tls.clock.unix_ms()) {
                 // Start anyway: plain connections and clients that skip verification still work.
-                tracing::error!(error = %problem, "the TLS certificate is not currently valid");
+                tracing::error!(error = %error, "the TLS certificate is not currently valid");
             }
-            tls.put_in_force(config, &credentials)?;
+            tls.activate(config, &credentials)?;
         }
         Ok(tls)
     }
@@ -88,7 +88,7 @@ impl Tls {
     /// Fails with the offending file or directive, leaving the active configuration unchanged.
     pub(crate) fn configure(&self, config: &Config) -> Result<(), TlsError> {
         if config.tls_port() == 0 {
-            self.in_force.take();
+            self.active.take();
             return Ok(());
         }
         let credentials = Credentials::read(config, &*self.disk)?;
@@ -97,57 +97,57 @@ impl Tls {
 
     /// Reloads the files once they have changed and then stayed the same for two consecutive
     /// checks.
-    pub(crate) fn renew(&self, config: &Config) {
-        let Some(in_force) = self.in_force.borrow().as_ref().map(|in_force| in_force.fingerprint)
+    pub(crate) fn reload_if_changed(&self, config: &Config) {
+        let Some(active) = self.active.borrow().as_ref().map(|active| active.fingerprint)
         else {
             return;
         };
         let credentials = match Credentials::read(config, &*self.disk) {
             Ok(credentials) => credentials,
-            Err(problem) => {
-                if self.seen.replace(Some(Seen::Unreadable)) != Some(Seen::Unreadable) {
-                    tracing::error!(error = %problem, "failed to reload TLS files; keeping the previous ones");
+            Err(error) => {
+                if self.pending.replace(Some(PendingReload::Unreadable)) != Some(PendingReload::Unreadable) {
+                    tracing::error!(error = %error, "failed to reload TLS files; keeping the previous ones");
                 }
                 return;
             }
         };
         let fingerprint = credentials.fingerprint();
-        if fingerprint == in_force {
-            self.seen.set(None);
-        } else if self.seen.get() == Some(Seen::Once(fingerprint)) {
-            if let Err(problem) = self.replace(config, &credentials) {
-                tracing::error!(error = %problem, "failed to reload TLS files; keeping the previous ones");
-                self.seen.set(Some(Seen::Refused(fingerprint)));
+        if fingerprint == active {
+            self.pending.set(None);
+        } else if self.pending.get() == Some(PendingReload::Changed(fingerprint)) {
+            if let Err(error) = self.replace(config, &credentials) {
+                tracing::error!(error = %error, "failed to reload TLS files; keeping the previous ones");
+                self.pending.set(Some(PendingReload::Invalid(fingerprint)));
             } else {
                 tracing::info!("reloaded the TLS certificate");
             }
-        } else if self.seen.get() != Some(Seen::Refused(fingerprint)) {
-            self.seen.set(Some(Seen::Once(fingerprint)));
+        } else if self.pending.get() != Some(PendingReload::Invalid(fingerprint)) {
+            self.pending.set(Some(PendingReload::Changed(fingerprint)));
         }
     }
 
     fn replace(&self, config: &Config, credentials: &Credentials) -> Result<(), TlsError> {
-        let untimely = credentials.untimely(self.clock.unix_ms());
-        untimely.map_or(Ok(()), Err)?;
-        self.put_in_force(config, credentials)
+        let validity_error = credentials.validity_error(self.clock.unix_ms());
+        validity_error.map_or(Ok(()), Err)?;
+        self.activate(config, credentials)
     }
 
-    fn put_in_force(&self, config: &Config, credentials: &Credentials) -> Result<(), TlsError> {
+    fn activate(&self, config: &Config, credentials: &Credentials) -> Result<(), TlsError> {
         let server = Arc::new(credentials.server_config(config)?);
-        let mut in_force = self.in_force.borrow_mut();
-        let handshakes = match &*in_force {
+        let mut active = self.active.borrow_mut();
+        let handshakes = match &*active {
             Some(before) => Rc::clone(&before.handshakes),
             None => Rc::new(Handshakes::start(self.offload)),
         };
         let fingerprint = credentials.fingerprint();
-        *in_force = Some(InForce { server, handshakes, fingerprint, end_ms: credentials.end_ms() });
-        self.seen.set(None);
+        *active = Some(ActiveTls { server, handshakes, fingerprint, expires_at_ms: credentials.expires_at_ms() });
+        self.pending.set(None);
         Ok(())
     }
 
     /// Returns the active certificate's expiration time, in milliseconds since the Unix epoch.
-    pub(crate) fn certificate_end_ms(&self) -> Option<u64> {
-        self.in_force.borrow().as_ref()?.end_ms
+    pub(crate) fn certificate_expiry_ms(&self) -> Option<u64> {
+        self.active.borrow().as_ref()?.expires_at_ms
     }
 
     /// Performs the handshake and returns the client certificate's common name, if any, and the
@@ -158,18 +158,18 @@ impl Tls {
         stream: S,
         peer: SocketAddr,
         on_input: impl Fn(usize),
-    ) -> Option<(Option<Vec<u8>>, Encrypted<S>)>
+    ) -> Option<(Option<Vec<u8>>, TlsStream<S>)>
     where
         S: AsyncRead + AsyncWrite + Unpin,
     {
         let parts = self
-            .in_force
+            .active
             .borrow()
             .as_ref()
-            .map(|in_force| (Arc::clone(&in_force.server), Rc::clone(&in_force.handshakes)));
+            .map(|active| (Arc::clone(&active.server), Rc::clone(&active.handshakes)));
         let (server, handshakes) = parts?;
-        let shaken: io::Result<_> = handshakes.shake(stream, server, on_input).await;
-        let shaken = shaken.map(|stream| (stream.client_name(), stream));
-        shaken.inspect_err(|error| tracing::debug!(%peer, %error, "TLS handshake failed")).ok()
+        let result: io::Result<_> = handshakes.accept(stream, server, on_input).await;
+        let result = result.map(|stream| (stream.client_name(), stream));
+        result.inspect_err(|error| tracing::debug!(%peer, %error, "TLS handshake failed")).ok()
     }
 }

@@ -29,20 +29,20 @@ use super::certificate::common_name;
 const RECORD_BYTES: usize = 20 << 10;
 
 /// A TLS stream over `S`.
-pub(in crate::connection) struct Encrypted<S> {
+pub(in crate::connection) struct TlsStream<S> {
     stream: S,
     tls: Box<ServerConnection>,
     /// Application data may have arrived together with the end of the handshake.
-    has_more: bool,
+    has_buffered_input: bool,
     /// The peer has closed its side of the connection.
-    is_over: bool,
+    is_eof: bool,
     received: Rc<Cell<usize>>,
 }
 
-impl<S: AsyncRead + AsyncWrite + Unpin> Encrypted<S> {
+impl<S: AsyncRead + AsyncWrite + Unpin> TlsStream<S> {
     /// Wraps a connection whose handshake is complete.
     pub(super) fn new(stream: S, tls: Box<ServerConnection>) -> Self {
-        Self { stream, tls, has_more: true, is_over: false, received: Rc::default() }
+        Self { stream, tls, has_buffered_input: true, is_eof: false, received: Rc::default() }
     }
 
     /// Counts the encrypted bytes received since the handshake: an upper bound on what rustls buffers
@@ -59,7 +59,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Encrypted<S> {
     /// Decrypts `room[at..end]` to the start of `room` and returns the plaintext length.
     fn decrypt(&mut self, room: &mut [u8], mut at: usize, end: usize) -> io::Result<usize> {
         let mut count = 0;
-        while at < end && !self.is_over {
+        while at < end && !self.is_eof {
             let taken = self.tls.read_tls(&mut &room[at..end])?;
             at += taken;
             let state = self.tls.process_new_packets().map_err(io::Error::other)?;
@@ -67,13 +67,13 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Encrypted<S> {
             assert!(ready.end <= at, "a record is longer than TLS allows");
             count = ready.end;
             self.tls.reader().read_exact(&mut room[ready])?;
-            self.is_over = taken == 0 || state.peer_has_closed();
+            self.is_eof = taken == 0 || state.peer_has_closed();
         }
         Ok(count)
     }
 }
 
-impl<S: AsyncRead + AsyncWrite + Unpin> AsyncRead for Encrypted<S> {
+impl<S: AsyncRead + AsyncWrite + Unpin> AsyncRead for TlsStream<S> {
     fn poll_read(
         self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -83,18 +83,18 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncRead for Encrypted<S> {
         let room = buffer.initialize_unfilled();
         assert!(room.len() > RECORD_BYTES, "reads use the shared read buffer");
         let mut count = 0;
-        if std::mem::take(&mut this.has_more) {
+        if std::mem::take(&mut this.has_buffered_input) {
             let state = this.tls.process_new_packets().map_err(io::Error::other)?;
             count = state.plaintext_bytes_to_read();
             this.tls.reader().read_exact(&mut room[..count])?;
-            this.is_over = state.peer_has_closed();
+            this.is_eof = state.peer_has_closed();
         }
-        while count == 0 && !this.is_over {
+        while count == 0 && !this.is_eof {
             let mut arriving = ReadBuf::new(&mut room[RECORD_BYTES..]);
             ready!(Pin::new(&mut this.stream).poll_read(cx, &mut arriving))?;
             let end = RECORD_BYTES + arriving.filled().len();
             this.received.set(this.received.get().saturating_add(end - RECORD_BYTES));
-            this.is_over = end == RECORD_BYTES;
+            this.is_eof = end == RECORD_BYTES;
             let decrypted = this.decrypt(room, RECORD_BYTES, end);
             if this.tls.wants_write() {
                 // Send a key update response or an alert. Any remainder precedes the next reply.
@@ -107,7 +107,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncRead for Encrypted<S> {
     }
 }
 
-impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for Encrypted<S> {
+impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for TlsStream<S> {
     fn poll_write(
         self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -142,7 +142,7 @@ pub(super) fn poll_send<S: AsyncWrite + Unpin>(
     cx: &mut Context<'_>,
 ) -> Poll<io::Result<()>> {
     while tls.wants_write() {
-        match tls.write_tls(&mut Sending { stream, cx }) {
+        match tls.write_tls(&mut SyncWriter { stream, cx }) {
             Ok(0) => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
             Ok(_) => {}
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Poll::Pending,
@@ -153,20 +153,20 @@ pub(super) fn poll_send<S: AsyncWrite + Unpin>(
 }
 
 /// Adapts an async stream to the non-blocking [`io::Write`] that rustls expects.
-struct Sending<'a, 'b, S> {
+struct SyncWriter<'a, 'b, S> {
     stream: &'a mut S,
     cx: &'a mut Context<'b>,
 }
 
-impl<S: AsyncWrite + Unpin> io::Write for Sending<'_, '_, S> {
+impl<S: AsyncWrite + Unpin> io::Write for SyncWriter<'_, '_, S> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        refusing(Pin::new(&mut *self.stream).poll_write(self.cx, bytes))
+        pending_as_would_block(Pin::new(&mut *self.stream).poll_write(self.cx, bytes))
     }
 
     fn write_vectored(&mut self, records: &[IoSlice<'_>]) -> io::Result<usize> {
         match records {
             [record] => self.write(record),
-            _ => refusing(Pin::new(&mut *self.stream).poll_write_vectored(self.cx, records)),
+            _ => pending_as_would_block(Pin::new(&mut *self.stream).poll_write_vectored(self.cx, records)),
         }
     }
 
@@ -175,7 +175,7 @@ impl<S: AsyncWrite + Unpin> io::Write for Sending<'_, '_, S> {
     }
 }
 
-fn refusing(taken: Poll<io::Result<usize>>) -> io::Result<usize> {
+fn pending_as_would_block(taken: Poll<io::Result<usize>>) -> io::Result<usize> {
     match taken {
         Poll::Ready(result) => result,
         Poll::Pending => Err(io::ErrorKind::WouldBlock.into()),

@@ -3,13 +3,13 @@
 use mlua::{Lua, MultiValue, Table, Value};
 
 use super::{DEPTH_MAX, Settings};
-use crate::api::{complaint, text};
-use crate::libraries::{Answer, Fault, one};
+use crate::api::{bad_argument, text};
+use crate::libraries::{NativeResult, NativeError, one};
 use crate::meter::Meter;
 
-pub(super) fn decode(lua: &Lua, meter: &Meter, args: &MultiValue) -> Answer {
+pub(super) fn decode(lua: &Lua, meter: &Meter, args: &MultiValue) -> NativeResult {
     if args.len() != 1 {
-        return Err(complaint(1, "decode", "expected 1 argument").into());
+        return Err(bad_argument(1, "decode", "expected 1 argument").into());
     }
     let bytes = text(args, 0, "decode")?;
     meter.charge_bytes(bytes.len() * 2);
@@ -20,19 +20,19 @@ pub(super) fn decode(lua: &Lua, meter: &Meter, args: &MultiValue) -> Answer {
     let token = decoder.next();
     let value = decoder.document(token)?;
     let token = decoder.next();
-    if !matches!(token.kind, Kind::End) {
-        return Err(token.instead_of("the end"));
+    if !matches!(token.kind, TokenKind::End) {
+        return Err(token.unexpected("the end"));
     }
     Ok(one(value))
 }
 
 /// A token and its byte offset in the input.
 struct Token {
-    kind: Kind,
+    kind: TokenKind,
     at: usize,
 }
 
-enum Kind {
+enum TokenKind {
     ObjectBegin,
     ObjectEnd,
     ArrayBegin,
@@ -48,28 +48,28 @@ enum Kind {
 }
 
 impl Token {
-    fn instead_of(&self, expected: &str) -> Fault {
+    fn unexpected(&self, expected: &str) -> NativeError {
         let found = match self.kind {
-            Kind::ObjectBegin => "T_OBJ_BEGIN",
-            Kind::ObjectEnd => "T_OBJ_END",
-            Kind::ArrayBegin => "T_ARR_BEGIN",
-            Kind::ArrayEnd => "T_ARR_END",
-            Kind::Comma => "T_COMMA",
-            Kind::Colon => "T_COLON",
-            Kind::End => "T_END",
-            Kind::String(_) => "T_STRING",
-            Kind::Number(_) => "T_NUMBER",
-            Kind::Boolean(_) => "T_BOOLEAN",
-            Kind::Null => "T_NULL",
-            Kind::Error(what) => what,
+            TokenKind::ObjectBegin => "T_OBJ_BEGIN",
+            TokenKind::ObjectEnd => "T_OBJ_END",
+            TokenKind::ArrayBegin => "T_ARR_BEGIN",
+            TokenKind::ArrayEnd => "T_ARR_END",
+            TokenKind::Comma => "T_COMMA",
+            TokenKind::Colon => "T_COLON",
+            TokenKind::End => "T_END",
+            TokenKind::String(_) => "T_STRING",
+            TokenKind::Number(_) => "T_NUMBER",
+            TokenKind::Boolean(_) => "T_BOOLEAN",
+            TokenKind::Null => "T_NULL",
+            TokenKind::Error(message) => message,
         };
-        let place = self.at + 1;
-        Fault::Said(format!("Expected {expected} but found {found} at character {place}"))
+        let position = self.at + 1;
+        NativeError::Message(format!("Expected {expected} but found {found} at character {position}"))
     }
 }
 
 /// An unfinished array with its next index, or an unfinished object with its current key.
-enum Open {
+enum OpenContainer {
     Array(Table, usize),
     Object(Table, Vec<u8>),
 }
@@ -84,63 +84,63 @@ struct Decoder<'d> {
 impl Decoder<'_> {
     /// Parses the value that starts with `token`. Open containers are kept in a vector, so that
     /// nesting does not use the call stack.
-    fn document(&mut self, mut token: Token) -> Answer<Value> {
-        let mut open: Vec<Open> = Vec::new();
+    fn document(&mut self, mut token: Token) -> NativeResult<Value> {
+        let mut open: Vec<OpenContainer> = Vec::new();
         loop {
             let mut value = match token.kind {
-                Kind::String(text) => Value::String(self.lua.create_string(text)?),
-                Kind::Number(number) => Value::Number(number),
-                Kind::Boolean(truth) => Value::Boolean(truth),
-                Kind::Null => Value::NULL,
-                Kind::ArrayBegin => {
+                TokenKind::String(text) => Value::String(self.lua.create_string(text)?),
+                TokenKind::Number(number) => Value::Number(number),
+                TokenKind::Boolean(boolean) => Value::Boolean(boolean),
+                TokenKind::Null => Value::NULL,
+                TokenKind::ArrayBegin => {
                     let table = self.descend(open.len())?;
                     token = self.next();
-                    if !matches!(token.kind, Kind::ArrayEnd) {
-                        open.push(Open::Array(table, 1));
+                    if !matches!(token.kind, TokenKind::ArrayEnd) {
+                        open.push(OpenContainer::Array(table, 1));
                         continue;
                     }
                     Value::Table(table)
                 }
-                Kind::ObjectBegin => {
+                TokenKind::ObjectBegin => {
                     let table = self.descend(open.len())?;
                     token = self.next();
-                    if !matches!(token.kind, Kind::ObjectEnd) {
+                    if !matches!(token.kind, TokenKind::ObjectEnd) {
                         let key = self.key(token)?;
-                        open.push(Open::Object(table, key));
+                        open.push(OpenContainer::Object(table, key));
                         token = self.next();
                         continue;
                     }
                     Value::Table(table)
                 }
-                _ => return Err(token.instead_of("value")),
+                _ => return Err(token.unexpected("value")),
             };
             // The value is complete. Add it to its container, which may then be complete too.
             loop {
                 let Some(innermost) = open.pop() else { return Ok(value) };
                 token = self.next();
                 match innermost {
-                    Open::Array(table, place) => {
-                        table.raw_seti(place, value)?;
+                    OpenContainer::Array(table, position) => {
+                        table.raw_seti(position, value)?;
                         match token.kind {
-                            Kind::ArrayEnd => value = Value::Table(table),
-                            Kind::Comma => {
-                                open.push(Open::Array(table, place + 1));
+                            TokenKind::ArrayEnd => value = Value::Table(table),
+                            TokenKind::Comma => {
+                                open.push(OpenContainer::Array(table, position + 1));
                                 break;
                             }
-                            _ => return Err(token.instead_of("comma or array end")),
+                            _ => return Err(token.unexpected("comma or array end")),
                         }
                     }
-                    Open::Object(table, key) => {
+                    OpenContainer::Object(table, key) => {
                         table.raw_set(self.lua.create_string(key)?, value)?;
                         match token.kind {
-                            Kind::ObjectEnd => value = Value::Table(table),
-                            Kind::Comma => {
+                            TokenKind::ObjectEnd => value = Value::Table(table),
+                            TokenKind::Comma => {
                                 token = self.next();
                                 let key = self.key(token)?;
-                                open.push(Open::Object(table, key));
+                                open.push(OpenContainer::Object(table, key));
                                 break;
                             }
-                            _ => return Err(token.instead_of("comma or object end")),
+                            _ => return Err(token.unexpected("comma or object end")),
                         }
                     }
                 }
@@ -149,24 +149,24 @@ impl Decoder<'_> {
         }
     }
 
-    fn descend(&self, depth: usize) -> Answer<Table> {
+    fn descend(&self, depth: usize) -> NativeResult<Table> {
         let depth = depth as i64 + 1;
         if depth > self.settings.decode_depth.get().min(DEPTH_MAX) {
-            let place = self.at;
+            let position = self.at;
             let text =
-                format!("Found too many nested data structures ({depth}) at character {place}");
+                format!("Found too many nested data structures ({depth}) at character {position}");
             return Err(text.into());
         }
         Ok(self.lua.create_table()?)
     }
 
     /// Parses `token` as an object key and consumes the colon after it.
-    fn key(&mut self, token: Token) -> Answer<Vec<u8>> {
-        let Kind::String(key) = token.kind else {
-            return Err(token.instead_of("object key string"));
+    fn key(&mut self, token: Token) -> NativeResult<Vec<u8>> {
+        let TokenKind::String(key) = token.kind else {
+            return Err(token.unexpected("object key string"));
         };
         let colon = self.next();
-        if matches!(colon.kind, Kind::Colon) { Ok(key) } else { Err(colon.instead_of("colon")) }
+        if matches!(colon.kind, TokenKind::Colon) { Ok(key) } else { Err(colon.unexpected("colon")) }
     }
 
     /// Returns the byte at offset `at`, or NUL past the end. A NUL in the input also ends it.
@@ -180,60 +180,60 @@ impl Decoder<'_> {
         }
         let start = self.at;
         let single = match self.byte(start) {
-            b'{' => Kind::ObjectBegin,
-            b'}' => Kind::ObjectEnd,
-            b'[' => Kind::ArrayBegin,
-            b']' => Kind::ArrayEnd,
-            b',' => Kind::Comma,
-            b':' => Kind::Colon,
-            0 => return Token { kind: Kind::End, at: start },
+            b'{' => TokenKind::ObjectBegin,
+            b'}' => TokenKind::ObjectEnd,
+            b'[' => TokenKind::ArrayBegin,
+            b']' => TokenKind::ArrayEnd,
+            b',' => TokenKind::Comma,
+            b':' => TokenKind::Colon,
+            0 => return Token { kind: TokenKind::End, at: start },
             b'"' => {
                 return match self.string() {
-                    Ok(text) => Token { kind: Kind::String(text), at: start },
-                    Err(what) => Token { kind: Kind::Error(what), at: self.at },
+                    Ok(text) => Token { kind: TokenKind::String(text), at: start },
+                    Err(message) => Token { kind: TokenKind::Error(message), at: self.at },
                 };
             }
-            _ => return Token { kind: self.word(), at: start },
+            _ => return Token { kind: self.literal(), at: start },
         };
         self.at += 1;
         Token { kind: single, at: start }
     }
 
     /// Reads a number, `true`, `false` or `null`.
-    fn word(&mut self) -> Kind {
+    fn literal(&mut self) -> TokenKind {
         let rest = &self.bytes[self.at..];
         let invalid_allowed = self.settings.decode_invalid.get();
         let looks_invalid = is_invalid_number(rest);
         if matches!(rest[0], b'-' | b'0'..=b'9') {
             if looks_invalid && !invalid_allowed {
-                return Kind::Error("invalid number");
+                return TokenKind::Error("invalid number");
             }
             return self.number();
         }
         for (word, kind) in [
-            (&b"true"[..], Kind::Boolean(true)),
-            (b"false", Kind::Boolean(false)),
-            (b"null", Kind::Null),
+            (&b"true"[..], TokenKind::Boolean(true)),
+            (b"false", TokenKind::Boolean(false)),
+            (b"null", TokenKind::Null),
         ] {
             if rest.starts_with(word) {
                 self.at += word.len();
                 return kind;
             }
         }
-        let may_begin = matches!(rest[0], b'+' | b'i' | b'I' | b'n' | b'N');
-        if invalid_allowed && looks_invalid && may_begin {
+        let may_start_number = matches!(rest[0], b'+' | b'i' | b'I' | b'n' | b'N');
+        if invalid_allowed && looks_invalid && may_start_number {
             return self.number();
         }
-        Kind::Error("invalid token")
+        TokenKind::Error("invalid token")
     }
 
-    fn number(&mut self) -> Kind {
+    fn number(&mut self) -> TokenKind {
         match leading_number(&self.bytes[self.at..]) {
             Some((value, len)) => {
                 self.at += len;
-                Kind::Number(value)
+                TokenKind::Number(value)
             }
-            None => Kind::Error("invalid number"),
+            None => TokenKind::Error("invalid number"),
         }
     }
 
@@ -246,7 +246,7 @@ impl Decoder<'_> {
                 b'"' => break,
                 0 => return Err("unexpected end of string"),
                 b'\\' => {
-                    let plain = match self.byte(self.at + 1) {
+                    let unescaped = match self.byte(self.at + 1) {
                         escaped @ (b'"' | b'\\' | b'/') => escaped,
                         b'b' => 0x08,
                         b'f' => 0x0c,
@@ -263,7 +263,7 @@ impl Decoder<'_> {
                         }
                         _ => return Err("invalid escape code"),
                     };
-                    out.push(plain);
+                    out.push(unescaped);
                     self.at += 2;
                 }
                 byte => {
@@ -311,11 +311,11 @@ fn is_invalid_number(rest: &[u8]) -> bool {
     let rest = rest.strip_prefix(b"-").unwrap_or(rest);
     match rest {
         [b'0', next, ..] => matches!(next, b'x' | b'X' | b'0'..=b'9'),
-        _ => is_word(rest, b"inf") || is_word(rest, b"nan"),
+        _ => starts_with_ignore_case(rest, b"inf") || starts_with_ignore_case(rest, b"nan"),
     }
 }
 
-fn is_word(rest: &[u8], word: &[u8]) -> bool {
+fn starts_with_ignore_case(rest: &[u8], word: &[u8]) -> bool {
     rest.get(..word.len()).is_some_and(|start| start.eq_ignore_ascii_case(word))
 }
 
@@ -328,7 +328,7 @@ fn leading_number(rest: &[u8]) -> Option<(f64, usize)> {
     for (word, value) in
         [(&b"infinity"[..], f64::INFINITY), (b"inf", f64::INFINITY), (b"nan", f64::NAN)]
     {
-        if is_word(body, word) {
+        if starts_with_ignore_case(body, word) {
             return Some((sign * value, signed + word.len()));
         }
     }

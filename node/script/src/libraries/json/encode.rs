@@ -2,16 +2,16 @@
 
 use mlua::{Lua, MultiValue, Table, Value};
 
-use super::{DEPTH_MAX, Invalid, Settings, as_index};
-use crate::api::complaint;
+use super::{DEPTH_MAX, InvalidNumbers, Settings, as_index};
+use crate::api::bad_argument;
 use crate::buffer::Buffer;
-use crate::libraries::{Answer, as_number, on_room, one};
+use crate::libraries::{NativeResult, as_number, with_stack_space, one};
 use crate::meter::Meter;
 use crate::number;
 
-pub(super) fn encode(lua: &Lua, meter: &Meter, args: &MultiValue) -> Answer {
+pub(super) fn encode(lua: &Lua, meter: &Meter, args: &MultiValue) -> NativeResult {
     if args.len() != 1 {
-        return Err(complaint(1, "encode", "expected 1 argument").into());
+        return Err(bad_argument(1, "encode", "expected 1 argument").into());
     }
     let mut encoder = Encoder { meter, settings: &meter.json, out: Buffer::new(meter) };
     encoder.value(&args[0], 0)?;
@@ -25,12 +25,12 @@ struct Encoder<'s> {
     out: Buffer,
 }
 
-fn refused(what: &str, why: &str) -> String {
-    format!("Cannot serialise {what}: {why}")
+fn cannot_serialize(type_name: &str, reason: &str) -> String {
+    format!("Cannot serialise {type_name}: {reason}")
 }
 
 impl Encoder<'_> {
-    fn value(&mut self, value: &Value, depth: i64) -> Answer<()> {
+    fn value(&mut self, value: &Value, depth: i64) -> NativeResult<()> {
         // Charge every value, because a table that is referenced many times is encoded each time.
         self.meter.step()?;
         match value {
@@ -45,22 +45,22 @@ impl Encoder<'_> {
                 self.out.append(b"null")?;
             }
             Value::Table(table) => self.table(table, depth + 1)?,
-            other => return Err(refused(other.type_name(), "type not supported").into()),
+            other => return Err(cannot_serialize(other.type_name(), "type not supported").into()),
         }
         Ok(())
     }
 
-    fn number(&mut self, value: f64) -> Answer<()> {
+    fn number(&mut self, value: f64) -> NativeResult<()> {
         if !value.is_finite() {
             match self.settings.encode_invalid.get() {
-                Invalid::Refused => {
-                    return Err(refused("number", "must not be NaN or Inf").into());
+                InvalidNumbers::Reject => {
+                    return Err(cannot_serialize("number", "must not be NaN or Inf").into());
                 }
-                Invalid::Null => {
+                InvalidNumbers::Null => {
                     self.out.append(b"null")?;
                     return Ok(());
                 }
-                Invalid::Written => {}
+                InvalidNumbers::Allow => {}
             }
         }
         let text = number::general(value, self.settings.precision.get() as usize);
@@ -68,7 +68,7 @@ impl Encoder<'_> {
         Ok(())
     }
 
-    fn string(&mut self, text: &[u8]) -> Answer<()> {
+    fn string(&mut self, text: &[u8]) -> NativeResult<()> {
         self.out.append(b"\"")?;
         for byte in text {
             match byte {
@@ -89,14 +89,14 @@ impl Encoder<'_> {
         self.out.append(b"\"")
     }
 
-    fn table(&mut self, table: &Table, depth: i64) -> Answer<()> {
+    fn table(&mut self, table: &Table, depth: i64) -> NativeResult<()> {
         if depth > self.settings.encode_depth.get().min(DEPTH_MAX) {
             return Err(format!("Cannot serialise, excessive nesting ({depth})").into());
         }
-        on_room(depth as usize, || self.open_table(table, depth))
+        with_stack_space(depth as usize, || self.array_or_object(table, depth))
     }
 
-    fn open_table(&mut self, table: &Table, depth: i64) -> Answer<()> {
+    fn array_or_object(&mut self, table: &Table, depth: i64) -> NativeResult<()> {
         match self.array_len(table)? {
             Some(len) if len > 0 => {
                 self.out.append(b"[")?;
@@ -114,7 +114,7 @@ impl Encoder<'_> {
     }
 
     /// Returns the table's length as an array, or `None` if it must be encoded as an object.
-    fn array_len(&self, table: &Table) -> Answer<Option<i64>> {
+    fn array_len(&self, table: &Table) -> NativeResult<Option<i64>> {
         let (mut largest, mut items) = (0.0_f64, 0);
         for pair in table.pairs::<Value, Value>() {
             let (key, _) = pair?;
@@ -126,14 +126,14 @@ impl Encoder<'_> {
         let is_sparse = largest > (items * ratio) as f64 && largest > safe as f64;
         if ratio > 0 && is_sparse {
             if !self.settings.sparse_convert.get() {
-                return Err(refused("table", "excessively sparse array").into());
+                return Err(cannot_serialize("table", "excessively sparse array").into());
             }
             return Ok(None);
         }
         Ok(Some(largest as i64))
     }
 
-    fn object(&mut self, table: &Table, depth: i64) -> Answer<()> {
+    fn object(&mut self, table: &Table, depth: i64) -> NativeResult<()> {
         self.out.append(b"{")?;
         let mut is_first = true;
         for pair in table.pairs::<Value, Value>() {
@@ -151,7 +151,7 @@ impl Encoder<'_> {
                 }
                 other => {
                     let kind = other.type_name();
-                    return Err(refused(kind, "table key must be a number or string").into());
+                    return Err(cannot_serialize(kind, "table key must be a number or string").into());
                 }
             }
             self.out.append(b":")?;

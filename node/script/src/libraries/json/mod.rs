@@ -9,18 +9,18 @@ use std::cell::Cell;
 
 use mlua::{Lua, MultiValue, Table, Value};
 
-use super::{Answer, Native, as_number, one};
-use crate::api::{complaint, integer};
+use super::{NativeResult, NativeFn, as_number, one};
+use crate::api::{bad_argument, integer};
 use crate::meter::Meter;
 
-pub(super) const FUNCTIONS: &[(&str, Native)] = &[
+pub(super) const FUNCTIONS: &[(&str, NativeFn)] = &[
     ("decode", decode::decode),
-    ("decode_invalid_numbers", |lua, meter, args| switch(lua, args, &meter.json.decode_invalid)),
-    ("decode_max_depth", |_, meter, args| depth(args, &meter.json.decode_depth)),
+    ("decode_invalid_numbers", |lua, meter, args| set_switch(lua, args, &meter.json.decode_invalid)),
+    ("decode_max_depth", |_, meter, args| set_max_depth(args, &meter.json.decode_depth)),
     ("encode", encode::encode),
     ("encode_invalid_numbers", encode_invalid_numbers),
-    ("encode_keep_buffer", |lua, meter, args| switch(lua, args, &meter.json.keep_buffer)),
-    ("encode_max_depth", |_, meter, args| depth(args, &meter.json.encode_depth)),
+    ("encode_keep_buffer", |lua, meter, args| set_switch(lua, args, &meter.json.keep_buffer)),
+    ("encode_max_depth", |_, meter, args| set_max_depth(args, &meter.json.encode_depth)),
     ("encode_number_precision", encode_number_precision),
     ("encode_sparse_array", encode_sparse_array),
 ];
@@ -34,7 +34,7 @@ pub(crate) struct Settings {
     decode_depth: Cell<i64>,
     decode_invalid: Cell<bool>,
     encode_depth: Cell<i64>,
-    encode_invalid: Cell<Invalid>,
+    encode_invalid: Cell<InvalidNumbers>,
     keep_buffer: Cell<bool>,
     precision: Cell<i64>,
     sparse_convert: Cell<bool>,
@@ -44,9 +44,9 @@ pub(crate) struct Settings {
 
 /// How NaN and infinity, which JSON cannot represent, are encoded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Invalid {
-    Refused,
-    Written,
+enum InvalidNumbers {
+    Reject,
+    Allow,
     Null,
 }
 
@@ -56,7 +56,7 @@ impl Default for Settings {
             decode_depth: Cell::new(DEPTH_MAX),
             decode_invalid: Cell::new(true),
             encode_depth: Cell::new(DEPTH_MAX),
-            encode_invalid: Cell::new(Invalid::Refused),
+            encode_invalid: Cell::new(InvalidNumbers::Reject),
             keep_buffer: Cell::new(true),
             precision: Cell::new(14),
             sparse_convert: Cell::new(false),
@@ -99,7 +99,7 @@ pub(super) fn constants(table: Table) -> mlua::Result<Table> {
     Ok(table)
 }
 
-fn given(args: &MultiValue, at: usize) -> Option<&Value> {
+fn optional_arg(args: &MultiValue, at: usize) -> Option<&Value> {
     args.get(at).filter(|value| !value.is_nil())
 }
 
@@ -107,70 +107,70 @@ fn set_integer(
     args: &MultiValue,
     at: usize,
     function: &str,
-    place: &Cell<i64>,
+    setting: &Cell<i64>,
     range: core::ops::RangeInclusive<i64>,
-) -> Answer<()> {
-    if given(args, at).is_some() {
+) -> NativeResult<()> {
+    if optional_arg(args, at).is_some() {
         let value = integer(args, at, function)?;
         if !range.contains(&value) {
-            let what = format!("expected integer between {} and {}", range.start(), range.end());
-            return Err(complaint(at + 1, function, &what).into());
+            let reason = format!("expected integer between {} and {}", range.start(), range.end());
+            return Err(bad_argument(at + 1, function, &reason).into());
         }
-        place.set(value);
+        setting.set(value);
     }
     Ok(())
 }
 
-fn depth(args: &MultiValue, place: &Cell<i64>) -> Answer {
-    set_integer(args, 0, "max_depth", place, 1..=i32::MAX.into())?;
-    Ok(one(Value::Number(place.get() as f64)))
+fn set_max_depth(args: &MultiValue, setting: &Cell<i64>) -> NativeResult {
+    set_integer(args, 0, "max_depth", setting, 1..=i32::MAX.into())?;
+    Ok(one(Value::Number(setting.get() as f64)))
 }
 
-fn truth(value: &Value) -> Option<bool> {
+fn parse_switch(value: &Value) -> Option<bool> {
     match value {
-        Value::Boolean(truth) => Some(*truth),
+        Value::Boolean(enabled) => Some(*enabled),
         Value::String(text) if &*text.as_bytes() == b"on" => Some(true),
         Value::String(text) if &*text.as_bytes() == b"off" => Some(false),
         _ => None,
     }
 }
 
-fn switch(_: &Lua, args: &MultiValue, place: &Cell<bool>) -> Answer {
-    if let Some(value) = given(args, 0) {
-        let truth = truth(value);
-        place.set(truth.ok_or_else(|| complaint(1, "switch", "invalid option"))?);
+fn set_switch(_: &Lua, args: &MultiValue, setting: &Cell<bool>) -> NativeResult {
+    if let Some(value) = optional_arg(args, 0) {
+        let enabled = parse_switch(value);
+        setting.set(enabled.ok_or_else(|| bad_argument(1, "switch", "invalid option"))?);
     }
-    Ok(one(Value::Boolean(place.get())))
+    Ok(one(Value::Boolean(setting.get())))
 }
 
-fn encode_invalid_numbers(lua: &Lua, meter: &Meter, args: &MultiValue) -> Answer {
-    let place = &meter.json.encode_invalid;
-    if let Some(value) = given(args, 0) {
-        place.set(match (truth(value), value) {
-            (Some(true), _) => Invalid::Written,
-            (Some(false), _) => Invalid::Refused,
-            (None, Value::String(text)) if &*text.as_bytes() == b"null" => Invalid::Null,
-            _ => return Err(complaint(1, "encode_invalid_numbers", "invalid option").into()),
+fn encode_invalid_numbers(lua: &Lua, meter: &Meter, args: &MultiValue) -> NativeResult {
+    let setting = &meter.json.encode_invalid;
+    if let Some(value) = optional_arg(args, 0) {
+        setting.set(match (parse_switch(value), value) {
+            (Some(true), _) => InvalidNumbers::Allow,
+            (Some(false), _) => InvalidNumbers::Reject,
+            (None, Value::String(text)) if &*text.as_bytes() == b"null" => InvalidNumbers::Null,
+            _ => return Err(bad_argument(1, "encode_invalid_numbers", "invalid option").into()),
         });
     }
-    Ok(one(match place.get() {
-        Invalid::Refused => Value::Boolean(false),
-        Invalid::Written => Value::Boolean(true),
-        Invalid::Null => Value::String(lua.create_string("null")?),
+    Ok(one(match setting.get() {
+        InvalidNumbers::Reject => Value::Boolean(false),
+        InvalidNumbers::Allow => Value::Boolean(true),
+        InvalidNumbers::Null => Value::String(lua.create_string("null")?),
     }))
 }
 
-fn encode_number_precision(_: &Lua, meter: &Meter, args: &MultiValue) -> Answer {
+fn encode_number_precision(_: &Lua, meter: &Meter, args: &MultiValue) -> NativeResult {
     set_integer(args, 0, "encode_number_precision", &meter.json.precision, 1..=16)?;
     Ok(one(Value::Number(meter.json.precision.get() as f64)))
 }
 
-fn encode_sparse_array(_: &Lua, meter: &Meter, args: &MultiValue) -> Answer {
+fn encode_sparse_array(_: &Lua, meter: &Meter, args: &MultiValue) -> NativeResult {
     let json = &meter.json;
-    if let Some(value) = given(args, 0) {
-        let truth = truth(value);
-        let refused = || complaint(1, "encode_sparse_array", "invalid option");
-        json.sparse_convert.set(truth.ok_or_else(refused)?);
+    if let Some(value) = optional_arg(args, 0) {
+        let enabled = parse_switch(value);
+        let invalid_option = || bad_argument(1, "encode_sparse_array", "invalid option");
+        json.sparse_convert.set(enabled.ok_or_else(invalid_option)?);
     }
     set_integer(args, 1, "encode_sparse_array", &json.sparse_ratio, 0..=i32::MAX.into())?;
     set_integer(args, 2, "encode_sparse_array", &json.sparse_safe, 0..=i32::MAX.into())?;

@@ -35,7 +35,7 @@ impl Countdown {
 }
 
 impl Faults {
-    pub fn mend(&mut self) {
+    pub fn clear(&mut self) {
         *self = Faults { returned: self.returned, ..Faults::default() };
     }
 

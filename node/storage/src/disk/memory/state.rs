@@ -26,7 +26,7 @@ pub(super) struct State {
 /// A directory's visible and durable entries.
 #[derive(Debug, Default)]
 struct Directory {
-    seen: BTreeMap<String, u64>,
+    visible: BTreeMap<String, u64>,
     durable: BTreeMap<String, u64>,
     queue: Vec<NameChange>,
 }
@@ -41,7 +41,7 @@ enum NameChange {
 /// A file's visible and durable contents.
 #[derive(Debug, Default)]
 pub(super) struct Inode {
-    seen: Vec<u8>,
+    visible: Vec<u8>,
     durable: Vec<u8>,
     queue: Vec<ByteChange>,
 }
@@ -54,7 +54,7 @@ enum ByteChange {
 
 impl Inode {
     pub fn content(&self) -> &[u8] {
-        &self.seen
+        &self.visible
     }
 }
 
@@ -88,7 +88,7 @@ impl State {
     pub fn list(&self, dir: &Path) -> io::Result<Vec<String>> {
         let directory = self.directories.get(dir).ok_or(io::ErrorKind::NotFound)?;
         let below = self.directories.keys().filter(|path| path.parent() == Some(dir));
-        let mut names: Vec<String> = directory.seen.keys().cloned().collect();
+        let mut names: Vec<String> = directory.visible.keys().cloned().collect();
         names.extend(below.map(|path| file_name(path)));
         names.sort_unstable();
         Ok(names)
@@ -157,7 +157,7 @@ impl State {
         let directory = self.directories.get_mut(dir).ok_or(io::ErrorKind::NotFound)?;
         if !ignore {
             let count = directory.queue.len();
-            directory.settle(count);
+            directory.persist(count);
         }
         Ok(())
     }
@@ -172,7 +172,7 @@ impl State {
 
     pub fn write(&mut self, inode: u64, bytes: &[u8], offset: u64) -> io::Result<()> {
         self.spend_change()?;
-        let end = self.inode(inode).seen.len() as u64;
+        let end = self.inode(inode).visible.len() as u64;
         let fault = self.faults.write((offset + bytes.len() as u64).saturating_sub(end));
         let written = if fault.is_some() { &bytes[..bytes.len() / 2] } else { bytes };
         self.inode_mut(inode).change(ByteChange::Write(offset, written.to_vec()));
@@ -204,7 +204,7 @@ impl State {
     pub fn corrupt(&mut self, path: &Path, offset: u64, mask: u8) -> io::Result<()> {
         let inode = self.find(path).ok_or(io::ErrorKind::NotFound)?;
         let file = self.inode_mut(inode);
-        let byte = file.seen.get_mut(offset as usize).ok_or(io::ErrorKind::UnexpectedEof)?;
+        let byte = file.visible.get_mut(offset as usize).ok_or(io::ErrorKind::UnexpectedEof)?;
         *byte ^= mask;
         if let Some(byte) = file.durable.get_mut(offset as usize) {
             *byte ^= mask;
@@ -220,19 +220,19 @@ impl State {
     }
 
     pub fn crash(&mut self, seed: u64) {
-        let mut dice = Dice(seed);
+        let mut rng = CrashRng(seed);
         self.unmount();
         for directory in self.directories.values_mut() {
-            let kept = dice.prefix(directory.queue.len());
-            directory.settle(kept);
+            let kept = rng.prefix(directory.queue.len());
+            directory.persist(kept);
             directory.queue.clear();
-            directory.seen.clone_from(&directory.durable);
+            directory.visible.clone_from(&directory.durable);
         }
         let named: BTreeSet<u64> =
             self.directories.values().flat_map(|dir| dir.durable.values().copied()).collect();
         self.inodes.retain(|inode, _| named.contains(inode));
         for file in self.inodes.values_mut() {
-            file.crash(&mut dice);
+            file.crash(&mut rng);
         }
     }
 
@@ -241,17 +241,17 @@ impl State {
     }
 
     fn find(&self, path: &Path) -> Option<u64> {
-        self.directories.get(parent(path))?.seen.get(&file_name(path)).copied()
+        self.directories.get(parent(path))?.visible.get(&file_name(path)).copied()
     }
 }
 
 impl Directory {
     fn change(&mut self, change: NameChange) {
-        change.apply(&mut self.seen);
+        change.apply(&mut self.visible);
         self.queue.push(change);
     }
 
-    fn settle(&mut self, count: usize) {
+    fn persist(&mut self, count: usize) {
         for change in self.queue.drain(..count) {
             change.apply(&mut self.durable);
         }
@@ -277,25 +277,25 @@ impl NameChange {
 
 impl Inode {
     fn change(&mut self, change: ByteChange) {
-        change.apply(&mut self.seen);
+        change.apply(&mut self.visible);
         self.queue.push(change);
     }
 
-    fn crash(&mut self, dice: &mut Dice) {
-        let kept = dice.prefix(self.queue.len());
-        let (whole, any_order) = (self.durable.len() as u64, dice.below(2) == 0);
+    fn crash(&mut self, rng: &mut CrashRng) {
+        let kept = rng.prefix(self.queue.len());
+        let (durable_len, any_order) = (self.durable.len() as u64, rng.below(2) == 0);
         let mut lost = self.queue.drain(..);
         for change in lost.by_ref().take(kept) {
             change.apply(&mut self.durable);
         }
         if let Some(ByteChange::Write(offset, mut bytes)) = lost.next() {
             let end = offset + bytes.len() as u64;
-            bytes.truncate(dice.below(bytes.len() as u64 + 1) as usize);
-            let torn = dice.below(8);
+            bytes.truncate(rng.below(bytes.len() as u64 + 1) as usize);
+            let torn = rng.below(8);
             if torn == 0 {
                 // Existing bytes are overwritten atomically, so only new ones are scrambled.
                 let fresh = self.durable.len().saturating_sub(offset as usize).min(bytes.len());
-                dice.scramble_end(&mut bytes[fresh..]);
+                rng.scramble_end(&mut bytes[fresh..]);
             }
             ByteChange::Write(offset, bytes).apply(&mut self.durable);
             if torn <= 2 && (self.durable.len() as u64) < end {
@@ -303,11 +303,11 @@ impl Inode {
             }
         }
         for change in lost {
-            if any_order && change.ends_within(whole) && dice.below(2) == 0 {
+            if any_order && change.ends_within(durable_len) && rng.below(2) == 0 {
                 change.apply(&mut self.durable);
             }
         }
-        self.seen.clone_from(&self.durable);
+        self.visible.clone_from(&self.durable);
     }
 }
 
@@ -341,10 +341,10 @@ fn file_name(path: &Path) -> String {
 }
 
 /// The `SplitMix64` generator: a crash is a function of its seed.
-struct Dice(u64);
+struct CrashRng(u64);
 
-impl Dice {
-    fn roll(&mut self) -> u64 {
+impl CrashRng {
+    fn next_u64(&mut self) -> u64 {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut z = self.0;
         z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -353,13 +353,13 @@ impl Dice {
     }
 
     fn below(&mut self, bound: u64) -> u64 {
-        self.roll() % bound
+        self.next_u64() % bound
     }
 
     /// Fills the sector that was being written at the power failure with random bytes.
     fn scramble_end(&mut self, bytes: &mut [u8]) {
         let sector = bytes.len().saturating_sub(SECTOR_BYTES);
-        bytes[sector..].iter_mut().for_each(|byte| *byte = self.roll() as u8);
+        bytes[sector..].iter_mut().for_each(|byte| *byte = self.next_u64() as u8);
     }
 
     /// Chooses how much of a queue survives, with a bias towards the edge cases of nothing and

@@ -35,18 +35,18 @@ pub(super) fn is_due(state: &State) -> bool {
 /// Runs one compaction at a time. Waits for it when dropped, so that the file is not replaced after
 /// the directory has been released.
 pub(super) struct Compactor {
-    by: Compaction,
+    mode: Compaction,
     running: Mutex<Option<JoinHandle<()>>>,
 }
 
 impl Compactor {
-    pub(super) fn new(by: Compaction) -> Compactor {
-        Compactor { by, running: Mutex::default() }
+    pub(super) fn new(mode: Compaction) -> Compactor {
+        Compactor { mode, running: Mutex::default() }
     }
 
     #[expect(clippy::disallowed_methods, reason = "the compaction thread is spawned here")]
     pub(super) fn run(&self, inner: &Arc<Inner>) {
-        if self.by == Compaction::Inline {
+        if self.mode == Compaction::Inline {
             return rewrite(inner);
         }
         let mut running = self.running.lock().unwrap_or_else(PoisonError::into_inner);
@@ -108,13 +108,13 @@ fn replace(inner: &Inner, pairs: &BTreeMap<Vec<u8>, Vec<u8>>) -> io::Result<()> 
         if missed.is_empty() {
             // After a failed rename it is unknown which file is current, so the store fails.
             let renamed = inner.disk.rename(&temporary, &inner.path);
-            inner.noting_failure(&mut state, "rename the new file", renamed)?;
+            inner.record_failure(&mut state, "rename the new file", renamed)?;
             (state.file, state.len) = (Arc::from(file), len);
             (state.synced, state.missed) = (state.changed, None);
             state.compact_from = BYTES_MIN;
             drop(state);
             let synced = inner.disk.sync_dir(parent(&inner.path));
-            return Ok(inner.noting_failure(&mut inner.state(), "sync the directory", synced)?);
+            return Ok(inner.record_failure(&mut inner.state(), "sync the directory", synced)?);
         }
         drop((state, syncing));
         bytes.clear();

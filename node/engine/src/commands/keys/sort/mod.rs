@@ -14,7 +14,7 @@ use alloc::boxed::Box;
 
 use quoris_resp::Writer;
 
-use self::order::{Elements, arrange};
+use self::order::{Elements, sorted_elements};
 use self::pattern::{Keys, Pattern};
 use self::query::Query;
 use crate::command::{Args, Command, Run};
@@ -26,7 +26,7 @@ use crate::growth::{Growth, LIST_OVERHEAD, Meter, REPEATED_WORK_MAX};
 use crate::keyspace::Value;
 use crate::slot::Slot;
 use crate::spec::{
-    Arg, Begin, Categories, Flags, Group, KeyAccess, KeySpec, OptionWords, Spec, block, integer,
+    Arg, BeginSearch, Categories, Flags, Group, KeyAccess, KeySpec, KeywordOption, Spec, block, integer,
     key, one_of, pattern as pattern_arg, token,
 };
 use crate::types::{End, List, ListLimits};
@@ -90,15 +90,15 @@ const SORTED: KeySpec = KeySpec::single(1).access(KeyAccess::READ);
 /// The keys that `BY` and `GET` read. Their names depend on the elements.
 const DERIVED: KeySpec = KeySpec::unknown().access(KeyAccess::READ);
 const STORED: KeySpec = KeySpec {
-    begin: Begin::Option(OptionWords::new("STORE", 2, &[("LIMIT", 2), ("GET", 1), ("BY", 1)])),
+    begin: BeginSearch::Option(KeywordOption::new("STORE", 2, &[("LIMIT", 2), ("GET", 1), ("BY", 1)])),
     ..KeySpec::single(0).access(KeyAccess::OVERWRITE)
 };
 
-const BY_ELSEWHERE: CommandError = CommandError::fixed(
+const BY_CROSS_SLOT: CommandError = CommandError::fixed(
     "ERR BY option of SORT denied in cluster mode when keys formed by the pattern may be in \
      different slots.",
 );
-const GET_ELSEWHERE: CommandError = CommandError::fixed(
+const GET_CROSS_SLOT: CommandError = CommandError::fixed(
     "ERR GET option of SORT denied in cluster mode when keys formed by the pattern may be in \
      different slots.",
 );
@@ -120,12 +120,12 @@ pub fn check_slots(command: &Command, args: &Args<'_>) -> Result {
     }
     let Ok(query) = Query::parse(args, true) else { return Ok(()) };
     let slot = Slot::of_key(args.get(1));
-    let stays = |pattern: &[u8]| Pattern::slot_of(pattern) == Some(slot);
-    if query.by.is_some_and(|by| by.contains(&b'*') && !stays(by)) {
-        return Err(BY_ELSEWHERE);
+    let is_same_slot = |pattern: &[u8]| Pattern::slot_of(pattern) == Some(slot);
+    if query.by.is_some_and(|by| by.contains(&b'*') && !is_same_slot(by)) {
+        return Err(BY_CROSS_SLOT);
     }
-    if query.gets.iter().any(|get| *get != b"#" && !stays(get)) {
-        return Err(GET_ELSEWHERE);
+    if query.gets.iter().any(|get| *get != b"#" && !is_same_slot(get)) {
+        return Err(GET_CROSS_SLOT);
     }
     Ok(())
 }
@@ -147,36 +147,36 @@ pub fn reads_by_pattern(command: &Command, args: &Args<'_>) -> Option<CommandErr
 fn sort_ro(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     let mut query = Query::parse(&args, false)?;
     query.is_scripted = cx.in_script;
-    if !cx.knows(REDIS_8_8) {
-        query.weigh = number::parse_leniently;
+    if !cx.supports(REDIS_8_8) {
+        query.parse_weight = number::parse_leniently;
     }
     let value = |name: &[u8]| cx.value(&cx.keyspace.key(name));
     let keys = Keys { value: &value, now_ms: cx.expiry_ms() };
-    let found = arrange(cx.value(&cx.key(&args, 1)), &query, &keys, reply.remaining())?;
-    if cx.knows(RESOURCE_LIMITS) {
+    let found = sorted_elements(cx.value(&cx.key(&args, 1)), &query, &keys, reply.remaining())?;
+    if cx.supports(RESOURCE_LIMITS) {
         check_lookups(&found, &query)?;
     }
-    answer(&found, &query, &keys, elements::repeated_bytes_max(cx.settings()), reply)
+    write_result(&found, &query, &keys, elements::repeated_bytes_max(cx.settings()), reply)
 }
 
 fn sort(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     let mut query = Query::parse(&args, true)?;
     query.is_scripted = cx.in_script;
-    if !cx.knows(REDIS_8_8) {
-        query.weigh = number::parse_leniently;
+    if !cx.supports(REDIS_8_8) {
+        query.parse_weight = number::parse_leniently;
     }
     let value = |name: &[u8]| cx.value(&cx.keyspace.key(name));
     let keys = Keys { value: &value, now_ms: cx.now_ms() };
-    let found = arrange(cx.value(&cx.key(&args, 1)), &query, &keys, cx.budget())?;
-    if cx.knows(RESOURCE_LIMITS) {
+    let found = sorted_elements(cx.value(&cx.key(&args, 1)), &query, &keys, cx.budget())?;
+    if cx.supports(RESOURCE_LIMITS) {
         check_lookups(&found, &query)?;
     }
     let bytes = measure(&found, &query, &keys, cx.budget())?;
-    let most = elements::repeated_bytes_max(cx.settings());
+    let max_bytes = elements::repeated_bytes_max(cx.settings());
     let Some(destination) = query.store else {
-        return answer(&found, &query, &keys, most, reply);
+        return write_result(&found, &query, &keys, max_bytes, reply);
     };
-    let list = listed(&found, &query, &keys, ListLimits::new(cx.settings()), most)?;
+    let list = build_list(&found, &query, &keys, ListLimits::new(cx.settings()), max_bytes)?;
     cx.charge(bytes)?;
     let word = args.from(0).position(|word| core::ptr::eq(word, destination));
     let (destination, len) = (cx.key(&args, word.expect("the destination is one of the arguments")), list.len());
@@ -217,11 +217,11 @@ fn measure(found: &Elements, query: &Query<'_>, keys: &Keys<'_>, limit: usize) -
 
 /// Replies with the elements, or with their `GET` values. Every element may map to the same large
 /// value, so a reply above `max_bytes` is rejected.
-fn answer(
+fn write_result(
     found: &Elements,
     query: &Query<'_>,
     keys: &Keys<'_>,
-    most: usize,
+    max_bytes: usize,
     reply: &mut Writer<'_>,
 ) -> Result {
     if query.gets.is_empty() {
@@ -238,7 +238,7 @@ fn answer(
                 Some(value) => reply.bulk(value),
                 None => reply.null(),
             });
-            if elements::exceeds(reply, start, most) {
+            if elements::exceeds(reply, start, max_bytes) {
                 return Err(OUT_OF_RANGE);
             }
         }
@@ -247,19 +247,19 @@ fn answer(
 }
 
 /// Builds the result as a list for `STORE`. Missing values become empty strings.
-fn listed(
+fn build_list(
     found: &Elements,
     query: &Query<'_>,
     keys: &Keys<'_>,
     limits: ListLimits,
-    most: usize,
+    max_bytes: usize,
 ) -> Result<List> {
     let (mut list, mut bytes) = (List::default(), 0);
     let mut push = |text: &[u8]| {
         bytes += text.len();
-        list.expect(core::iter::once(text), limits);
+        list.prepare_for(core::iter::once(text), limits);
         list.push(End::Back, text);
-        if bytes > most { Err(OUT_OF_RANGE) } else { Ok(()) }
+        if bytes > max_bytes { Err(OUT_OF_RANGE) } else { Ok(()) }
     };
     let patterns = query.patterns();
     for element in found.iter() {
@@ -278,14 +278,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn patterns_stay_in_the_slot_of_the_key() {
+    fn rejects_cross_slot_patterns() {
         for (line, expected) in [
             ("SORT {a}l", Ok(())),
             ("SORT {a}l BY nosort GET #", Ok(())),
             ("SORT {a}l BY {a}w_* GET {a}v_*->f", Ok(())),
-            ("SORT {a}l BY w_*", Err(BY_ELSEWHERE)),
-            ("SORT_RO {a}l BY {b}w_*", Err(BY_ELSEWHERE)),
-            ("SORT {a}l GET {a}x_* GET *", Err(GET_ELSEWHERE)),
+            ("SORT {a}l BY w_*", Err(BY_CROSS_SLOT)),
+            ("SORT_RO {a}l BY {b}w_*", Err(BY_CROSS_SLOT)),
+            ("SORT {a}l GET {a}x_* GET *", Err(GET_CROSS_SLOT)),
             ("SORT {a}l BY", Ok(())),
             ("LPUSH {a}l BY w_*", Ok(())),
         ] {
@@ -301,7 +301,7 @@ mod tests {
     }
 
     #[test]
-    fn the_destination_is_found_wherever_it_stands() {
+    fn finds_store_destination_in_any_position() {
         for (line, expected) in [
             ("SORT l STORE d", &[1, 3][..]),
             ("SORT l BY STORE store d GET store", &[1, 5]),

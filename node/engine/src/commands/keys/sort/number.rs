@@ -69,7 +69,7 @@ mod tests {
 
     /// Expected values come from `SORT` on a one-element list in `redis-server` 8.8.
     #[test]
-    fn numbers_are_read_as_strtod_reads_them() {
+    fn parses_like_strtod() {
         for (text, expected) in [
             ("", None),
             (" 5", None),

@@ -20,22 +20,22 @@ const SORTING_BYTES: usize = 48;
 pub(super) struct Elements {
     /// All elements, concatenated to avoid an allocation per element.
     text: Vec<u8>,
-    places: Vec<Range<usize>>,
+    ranges: Vec<Range<usize>>,
 }
 
 impl Elements {
     pub fn len(&self) -> usize {
-        self.places.len()
+        self.ranges.len()
     }
 
     pub fn iter(&self) -> impl Iterator<Item = &[u8]> {
-        self.places.iter().map(|place| &self.text[place.clone()])
+        self.ranges.iter().map(|span| &self.text[span.clone()])
     }
 
     fn push(&mut self, element: &[u8]) {
         let start = self.text.len();
         self.text.extend_from_slice(element);
-        self.places.push(start..self.text.len());
+        self.ranges.push(start..self.text.len());
     }
 }
 
@@ -44,14 +44,14 @@ impl Elements {
 /// # Errors
 /// Returns `WRONGTYPE`, an error for a non-numeric weight, or `-OOM` if sorting needs more than
 /// `limit` bytes.
-pub(super) fn arrange(
+pub(super) fn sorted_elements(
     value: Option<ValueRef<'_>>,
     query: &Query<'_>,
     keys: &Keys<'_>,
     limit: usize,
 ) -> Result<Elements> {
     let Some(value) = value else { return Ok(Elements::default()) };
-    let seen = (value, keys.now_ms);
+    let source = (value, keys.now_ms);
     let len = match value {
         ValueRef::List(list) => list.len(),
         ValueRef::Set(set) => set.at(keys.now_ms).len(),
@@ -66,21 +66,21 @@ pub(super) fn arrange(
         // Redis sorts a set anyway if the result is stored or returned to a script, because its
         // sets have no deterministic order.
         if !(matches!(value, ValueRef::Set(_)) && (query.store.is_some() || query.is_scripted)) {
-            return Ok(collect(seen, query.range(len), len, query.descends));
+            return Ok(collect(source, query.range(len), len, query.descending));
         }
-        let mut found = collect(seen, 0..len, len, false);
+        let mut found = collect(source, 0..len, len, false);
         sort_by(&mut found, query, |one, other| one.1.cmp(other.1));
-        found.places = found.places[query.range(len)].to_vec();
+        found.ranges = found.ranges[query.range(len)].to_vec();
         return Ok(found);
     }
-    let mut found = collect(seen, 0..len, len, false);
+    let mut found = collect(source, 0..len, len, false);
     let by = query.by.map_or(Pattern::Element, Pattern::new);
     if query.alpha {
         sort_texts(&mut found, query, &by, keys);
     } else {
         sort_numbers(&mut found, query, &by, keys)?;
     }
-    found.places = found.places[query.range(len)].to_vec();
+    found.ranges = found.ranges[query.range(len)].to_vec();
     Ok(found)
 }
 
@@ -93,19 +93,19 @@ fn collect(
     reversed: bool,
 ) -> Elements {
     let mut found = Elements::default();
-    let behind = len - range.end..len - range.start;
+    let mirrored = len - range.end..len - range.start;
     match value {
         ValueRef::List(list) if reversed => {
-            let elements = list.range(behind.start, behind.len());
+            let elements = list.range(mirrored.start, mirrored.len());
             elements.for_each(|element| element.with_bytes(|text| found.push(text)));
-            found.places.reverse();
+            found.ranges.reverse();
         }
         ValueRef::List(list) => {
             let elements = list.range(range.start, range.len());
             elements.for_each(|element| element.with_bytes(|text| found.push(text)));
         }
         ValueRef::SortedSet(set) if reversed => {
-            set.descend(behind.start, behind.end, |member, _| found.push(member));
+            set.descend(mirrored.start, mirrored.end, |member, _| found.push(member));
         }
         ValueRef::SortedSet(set) => {
             set.ascend(range.start, range.end, |member, _| found.push(member));
@@ -128,7 +128,7 @@ fn sort_numbers(
     by: &Pattern<'_>,
     keys: &Keys<'_>,
 ) -> Result {
-    let weight = |text: Option<&[u8]>| text.map_or(Some(0.0), query.weigh);
+    let weight = |text: Option<&[u8]>| text.map_or(Some(0.0), query.parse_weight);
     let weights: Option<Vec<f64>> =
         found.iter().map(|element| by.with(keys, element, weight)).collect();
     let weights = weights.ok_or(NOT_NUMBERS)?;
@@ -155,12 +155,12 @@ fn sort_by(
     query: &Query<'_>,
     compare: impl Fn((usize, &[u8]), (usize, &[u8])) -> Ordering,
 ) {
-    let Elements { text, places } = &*found;
+    let Elements { text, ranges: places } = &*found;
     let element = |at: usize| (at, &text[places[at].clone()]);
     let mut order: Vec<usize> = (0..places.len()).collect();
     order.sort_by(|&one, &other| {
         let ordering = compare(element(one), element(other));
-        if query.descends { ordering.reverse() } else { ordering }
+        if query.descending { ordering.reverse() } else { ordering }
     });
-    found.places = order.into_iter().map(|at| places[at].clone()).collect();
+    found.ranges = order.into_iter().map(|at| places[at].clone()).collect();
 }

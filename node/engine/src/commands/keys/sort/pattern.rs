@@ -24,9 +24,9 @@ pub(super) enum Pattern<'a> {
     /// A string key, or a field of a hash key.
     Key {
         /// The text before the `*`.
-        before: &'a [u8],
+        prefix: &'a [u8],
         /// The text after the `*`, without the field.
-        behind: &'a [u8],
+        suffix: &'a [u8],
         field: Option<&'a [u8]>,
     },
 }
@@ -38,12 +38,12 @@ impl<'a> Pattern<'a> {
             return Pattern::Element;
         }
         let Some(star) = memchr::memchr(b'*', text) else { return Pattern::Nothing };
-        let (before, behind) = (&text[..star], &text[star + 1..]);
-        match memchr::memmem::find(behind, b"->") {
-            Some(arrow) if arrow + 2 < behind.len() => {
-                Pattern::Key { before, behind: &behind[..arrow], field: Some(&behind[arrow + 2..]) }
+        let (prefix, suffix) = (&text[..star], &text[star + 1..]);
+        match memchr::memmem::find(suffix, b"->") {
+            Some(arrow) if arrow + 2 < suffix.len() => {
+                Pattern::Key { prefix, suffix: &suffix[..arrow], field: Some(&suffix[arrow + 2..]) }
             }
-            _ => Pattern::Key { before, behind, field: None },
+            _ => Pattern::Key { prefix, suffix, field: None },
         }
     }
 
@@ -62,12 +62,12 @@ impl<'a> Pattern<'a> {
     /// Returns the pattern's value for an element, borrowed from the keyspace where possible.
     pub fn text<'k>(&self, keys: &Keys<'k>, element: &[u8]) -> Option<Cow<'k, [u8]>> {
         let number = |number: i64| Cow::Owned(itoa::Buffer::new().format(number).into());
-        let (before, behind, field) = match *self {
+        let (prefix, suffix, field) = match *self {
             Pattern::Element => return Some(Cow::Owned(element.into())),
             Pattern::Nothing => return None,
-            Pattern::Key { before, behind, field } => (before, behind, field),
+            Pattern::Key { prefix: before, suffix: behind, field } => (before, behind, field),
         };
-        match ((keys.value)(&[before, element, behind].concat())?, field) {
+        match ((keys.value)(&[prefix, element, suffix].concat())?, field) {
             (ValueRef::String(StringRef::Bytes(bytes)), None) => Some(Cow::Borrowed(bytes)),
             (ValueRef::String(StringRef::Integer(value)), None) => Some(number(value)),
             (ValueRef::Hash(hash), Some(field)) => match hash.at(keys.now_ms).get(field)? {
@@ -85,12 +85,12 @@ impl<'a> Pattern<'a> {
         element: &[u8],
         f: impl FnOnce(Option<&[u8]>) -> R,
     ) -> R {
-        let (before, behind, field) = match *self {
+        let (prefix, suffix, field) = match *self {
             Pattern::Element => return f(Some(element)),
             Pattern::Nothing => return f(None),
-            Pattern::Key { before, behind, field } => (before, behind, field),
+            Pattern::Key { prefix: before, suffix: behind, field } => (before, behind, field),
         };
-        let name = [before, element, behind].concat();
+        let name = [prefix, element, suffix].concat();
         match ((keys.value)(&name), field) {
             (Some(ValueRef::String(string)), None) => string.with_bytes(|bytes| f(Some(bytes))),
             (Some(ValueRef::Hash(hash)), Some(field)) => with_field(hash.at(keys.now_ms), field, f),
@@ -111,10 +111,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn patterns_are_taken_apart() {
-        let key = |before: &'static str, behind: &'static str, field: Option<&'static str>| {
+    fn parses_patterns() {
+        let key = |prefix: &'static str, suffix: &'static str, field: Option<&'static str>| {
             let field = field.map(str::as_bytes);
-            Pattern::Key { before: before.as_bytes(), behind: behind.as_bytes(), field }
+            Pattern::Key { prefix: prefix.as_bytes(), suffix: suffix.as_bytes(), field }
         };
         for (text, expected) in [
             ("#", Pattern::Element),
@@ -133,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn a_tag_before_the_star_fixes_the_slot() {
+    fn hash_tag_before_wildcard_determines_slot() {
         for (text, key) in [
             ("{a}*", Some("{a}")),
             ("x{a}y*->f", Some("{a}")),

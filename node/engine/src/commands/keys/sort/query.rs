@@ -16,7 +16,7 @@ pub(super) struct Query<'a> {
     pub by: Option<&'a [u8]>,
     /// The `GET` patterns. If empty, the elements themselves are returned.
     pub gets: Vec<&'a [u8]>,
-    pub descends: bool,
+    pub descending: bool,
     /// Compares bytes instead of numbers.
     pub alpha: bool,
     /// The `STORE` destination.
@@ -24,7 +24,7 @@ pub(super) struct Query<'a> {
     /// Whether the command is called from a script.
     pub is_scripted: bool,
     /// The weight parser, which depends on the engine version.
-    pub weigh: fn(&[u8]) -> Option<f64>,
+    pub parse_weight: fn(&[u8]) -> Option<f64>,
     offset: i64,
     count: i64,
 }
@@ -38,11 +38,11 @@ impl<'a> Query<'a> {
         let mut query = Query {
             by: None,
             gets: Vec::new(),
-            descends: false,
+            descending: false,
             alpha: false,
             store: None,
             is_scripted: false,
-            weigh: number::parse,
+            parse_weight: number::parse,
             offset: 0,
             count: -1,
         };
@@ -62,8 +62,8 @@ impl<'a> Query<'a> {
         stores: bool,
     ) -> Result<usize> {
         match (first, second) {
-            _ if is(word, "asc") => self.descends = false,
-            _ if is(word, "desc") => self.descends = true,
+            _ if is(word, "asc") => self.descending = false,
+            _ if is(word, "desc") => self.descending = true,
             _ if is(word, "alpha") => self.alpha = true,
             (Some(offset), Some(count)) if is(word, "limit") => {
                 (self.offset, self.count) = (integer(offset)?, integer(count)?);
@@ -109,7 +109,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn limits_are_clipped_to_what_is_there() {
+    fn limit_is_clamped_to_length() {
         for (offset, count, expected) in [
             (0, -1, 0..5),
             (1, 2, 1..3),

@@ -3,18 +3,18 @@
 //! Metrics use the names of `redis_exporter`, so existing dashboards and alerts keep working.
 //! Quoris-specific metrics start with `quoris_`.
 
-mod declared;
+mod definitions;
 
 use std::collections::BTreeMap;
 
 use quoris_topology::format::Liveness;
 
-use self::declared::{
+use self::definitions::{
     CALLS, CERTIFICATE_END, CHORE_MAX, CHORE_TIME, CLUSTER_FIELDS, DB_EXPIRING, DB_KEYS, ERRORS,
     FAILED, FIELDS, FOLLOWER_LAG, FOLLOWER_UP, HAS_LEADER, INSTANCE, LATENCIES, LEADS, REJECTED,
     TIME, UP,
 };
-pub use self::declared::{Kind, Metric, all};
+pub use self::definitions::{Kind, Metric, all};
 use super::facts::Facts;
 use super::{Field, SECTIONS};
 use crate::commands::cluster;
@@ -53,7 +53,7 @@ pub enum Value {
 
 /// All metrics of a node.
 pub(crate) fn samples(gateway: &Gateway) -> Vec<Sample> {
-    let facts = Facts::gather(gateway);
+    let facts = Facts::collect(gateway);
     let mut samples = Vec::with_capacity(256);
     let mut add = |metric, labels: &[(&'static str, &str)], value| {
         let labels = labels.iter().map(|(name, value)| (*name, (*value).to_owned())).collect();
@@ -67,13 +67,13 @@ pub(crate) fn samples(gateway: &Gateway) -> Vec<Sample> {
         }
     }
     let text = |name| fields[name](&facts).unwrap_or_default();
-    let words =
+    let label_names =
         ["role", "redis_version", "quoris_version", "redis_mode", "maxmemory_policy", "run_id"];
-    let told = words.map(|name| (name, text(name)));
-    let mut labels: Vec<_> = told.iter().map(|(name, value)| (*name, value.as_str())).collect();
+    let label_values = label_names.map(|name| (name, text(name)));
+    let mut labels: Vec<_> = label_values.iter().map(|(name, value)| (*name, value.as_str())).collect();
     labels.push(("shard", gateway.identity.shard.as_str()));
     add(&INSTANCE, &labels, Value::Number(1.0));
-    add(&LEADS, &[], Value::Number(f64::from(u8::from(facts.leads))));
+    add(&LEADS, &[], Value::Number(f64::from(u8::from(facts.is_leader))));
     let has_leader = gateway.cluster().raft_health().shard.has_quorum;
     add(&HAS_LEADER, &[], Value::Number(f64::from(u8::from(has_leader))));
     let state = cluster::state(&gateway.cluster(), false);
@@ -83,15 +83,15 @@ pub(crate) fn samples(gateway: &Gateway) -> Vec<Sample> {
             add(metric, &[], Value::Number(value));
         }
     }
-    for follower in gateway.cluster().replicas().iter().filter(|_| facts.leads) {
+    for follower in gateway.cluster().replicas().iter().filter(|_| facts.is_leader) {
         let address = host_and_port(&follower.host, follower.port);
         let label = [("follower", &*address)];
-        let answers = gateway.cluster().health_of(follower.id).liveness != Liveness::Failed;
-        add(&FOLLOWER_UP, &label, Value::Number(f64::from(u8::from(answers))));
-        let held = facts.status.last_index.map_or(0, |index| index + 1);
-        add(&FOLLOWER_LAG, &label, Value::Number(held.saturating_sub(follower.offset) as f64));
+        let is_up = gateway.cluster().health_of(follower.id).liveness != Liveness::Failed;
+        add(&FOLLOWER_UP, &label, Value::Number(f64::from(u8::from(is_up))));
+        let log_len = facts.status.last_index.map_or(0, |index| index + 1);
+        add(&FOLLOWER_LAG, &label, Value::Number(log_len.saturating_sub(follower.offset) as f64));
     }
-    if let Some(end_ms) = gateway.tls.certificate_end_ms() {
+    if let Some(end_ms) = gateway.tls.certificate_expiry_ms() {
         add(&CERTIFICATE_END, &[], Value::Number((end_ms / 1000) as f64));
     }
 
@@ -178,11 +178,11 @@ mod tests {
     }
 
     #[test]
-    fn durations_are_counted_by_powers_of_two() {
+    fn latency_buckets_are_powers_of_two() {
         let stats = Stats::new(1);
         stats.tracks_latency.set(true);
         for (count, micros) in [(3, 1), (2, 900), (1, 5_000_000)] {
-            stats.ran(0, count, Duration::from_micros(micros) * count as u32);
+            stats.record_calls(0, count, Duration::from_micros(micros) * count as u32);
         }
         stats.each_command(|_, stats| {
             let Some(Value::Buckets { sum, count, buckets }) = latencies(stats) else {

@@ -1,0 +1,48 @@
+//! Arguments of the read-only commands.
+
+use std::time::Duration;
+
+use clap::Args;
+
+use super::{AuthOptions, Output, seconds};
+use crate::endpoint::Endpoint;
+
+/// `status`, `check` and `doctor`.
+#[derive(Debug, Args)]
+pub struct Target {
+    /// Any node of the cluster
+    #[arg(value_name = "HOST:PORT", default_value = "127.0.0.1:7000")]
+    pub node: Endpoint,
+    #[command(flatten)]
+    pub access: AuthOptions,
+    #[command(flatten)]
+    pub output: Output,
+}
+
+/// `top`.
+#[derive(Debug, Args)]
+pub struct Top {
+    /// Any node of the cluster
+    #[arg(value_name = "HOST:PORT", default_value = "127.0.0.1:7000")]
+    pub node: Endpoint,
+    /// Refresh interval
+    #[arg(long, value_name = "SECONDS", default_value = "1", value_parser = seconds)]
+    pub every: Duration,
+    /// Print one snapshot and exit; implied when the output is not a terminal
+    #[arg(long)]
+    pub once: bool,
+    #[command(flatten)]
+    pub access: AuthOptions,
+    #[command(flatten)]
+    pub output: Output,
+}
+
+/// `ping`.
+#[derive(Debug, Args)]
+pub struct PingNode {
+    /// The node to ping
+    #[arg(value_name = "HOST:PORT", default_value = "127.0.0.1:7000")]
+    pub node: Endpoint,
+    #[command(flatten)]
+    pub access: AuthOptions,
+}

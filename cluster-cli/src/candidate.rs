@@ -1,0 +1,429 @@
+//! Inspects the nodes that are to form or join a cluster: their IDs, their announced addresses, and
+//! whether they are empty and standalone.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use futures::future::try_join_all;
+use quoris_topology::{Address as Place, NodeId};
+use tokio::time::{Instant, sleep};
+
+use crate::{
+    address::Address,
+    endpoint::Endpoint,
+    failure::{Code, Failure, CliResult},
+    plan::Candidate,
+    diagnostics::{Fields, parse_info, key_count},
+    table::pluralize,
+    tls,
+    view::View,
+    connection::{Connection, ReplyExt},
+};
+
+const BUS_PORT_OFFSET: u16 = 10_000;
+
+/// How long a node may be unreachable while it restarts as a member, and how often it is tried.
+const RESTART_TIMEOUT: Duration = Duration::from_secs(2);
+const RESTART_POLL: Duration = Duration::from_millis(100);
+
+/// Repeats `attempt` for a moment while its node is unreachable. An interrupted command may have
+/// just given the node a plan, after which it restarts.
+pub async fn while_restarting<T>(attempt: impl AsyncFn() -> CliResult<T>) -> CliResult<T> {
+    let deadline = Instant::now() + RESTART_TIMEOUT;
+    loop {
+        match attempt().await {
+            Err(failure) if failure.code == Code::Unreachable && Instant::now() < deadline => {}
+            outcome => return outcome,
+        }
+        sleep(RESTART_POLL).await;
+    }
+}
+
+/// The inspected state of a node that is to form or join a cluster.
+#[derive(Clone)]
+pub struct NewNode {
+    /// The address at which the node was contacted.
+    pub address: Address,
+    /// The input to the planner.
+    pub candidate: Candidate,
+    /// `cluster-zone`; empty if it is not set.
+    pub zone: String,
+    key_count: u64,
+    view: View,
+    join_state: JoinState,
+}
+
+/// `cluster_join_state` in `CLUSTER INFO`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum JoinState {
+    Standalone,
+    Waiting,
+    Claimed,
+    Joined,
+}
+
+impl JoinState {
+    /// Whether the node serves no data until it joins a cluster.
+    pub fn awaits_join(self) -> bool {
+        matches!(self, Self::Waiting | Self::Claimed)
+    }
+
+    /// Parses the state from the fields of `CLUSTER INFO`.
+    pub fn from_info(info: &Fields) -> Self {
+        match info.get("cluster_join_state").map(String::as_str) {
+            Some("waiting") => Self::Waiting,
+            Some("claimed") => Self::Claimed,
+            Some("joined") => Self::Joined,
+            _ => Self::Standalone,
+        }
+    }
+}
+
+/// The combined state of the nodes given to `create`.
+pub enum InitialState {
+    /// All nodes are empty and standalone, so they can form a cluster.
+    Empty(Vec<Candidate>),
+    /// The nodes already form a cluster that has no other members.
+    Formed(View),
+    /// An earlier `create` was interrupted, and some nodes have not received the plan.
+    Partial {
+        /// The cluster as it was planned.
+        view: View,
+        /// A node that has the plan.
+        member: Endpoint,
+        /// The nodes that do not.
+        missing: Vec<NewNode>,
+    },
+}
+
+impl InitialState {
+    /// Returns the nodes to plan with, or `None` if they already form the requested cluster.
+    pub fn candidates(&self, replicas: usize) -> CliResult<Option<&[Candidate]>> {
+        match self {
+            Self::Empty(candidates) => Ok(Some(candidates)),
+            Self::Formed(view) | Self::Partial { view, .. } => {
+                let odd = view.shards.iter().find(|shard| shard.members.len() != replicas + 1);
+                odd.map_or(Ok(None), |shard| {
+                    Err(Failure::refused(format!(
+                        "these nodes already form one cluster, with {} in a shard instead of {}",
+                        pluralize(shard.members.len() as u64, "node"),
+                        replicas + 1
+                    )))
+                })
+            }
+        }
+    }
+}
+
+/// Inspects the nodes given to `create`, without changing them. Also returns the
+/// [`NewNode::endpoint`] of each.
+pub async fn inspect(
+    nodes: &[Endpoint],
+    password: Option<&str>,
+) -> CliResult<(InitialState, Vec<Endpoint>)> {
+    let new_nodes = inspect_all(nodes, password).await?;
+    Ok((classify(&new_nodes)?, new_nodes.iter().map(NewNode::endpoint).collect()))
+}
+
+/// Inspects nodes that are to join `cluster`, without changing them. Nodes that were already
+/// invited are accepted, so that the command can be rerun.
+pub async fn inspect_joining(
+    nodes: &[Endpoint],
+    password: Option<&str>,
+    cluster: &View,
+) -> CliResult<Vec<NewNode>> {
+    let new_nodes = inspect_all(nodes, password).await?;
+    unique_ids(&new_nodes)?;
+    for new_node in &new_nodes {
+        if cluster.shard_index_of(&new_node.candidate.id.to_string()).is_some() {
+            continue;
+        }
+        if new_node.has_joined() {
+            let peers = new_node.view.members().count() as u64;
+            return Err(Failure::refused(format!(
+                "{} belongs to another cluster, of {}; specify only empty nodes",
+                new_node.address,
+                pluralize(peers, "node")
+            )));
+        }
+        new_node.check_empty()?;
+    }
+    Ok(new_nodes)
+}
+
+/// Inspects all nodes, and waits briefly for those that are restarting.
+pub async fn inspect_all(nodes: &[Endpoint], password: Option<&str>) -> CliResult<Vec<NewNode>> {
+    let mut named = BTreeSet::new();
+    if let Some(node) = nodes.iter().find(|node| !named.insert(*node)) {
+        return Err(Failure::refused(format!("{node} is named twice; specify each node once")));
+    }
+    // The cluster ID of a node changes when it joins, so each attempt starts from the address.
+    let ask = |node: &Endpoint| {
+        let address = node.address().clone();
+        while_restarting(async move || inspect_node(&Endpoint::seed(address.clone()), password).await)
+    };
+    try_join_all(nodes.iter().map(ask)).await
+}
+
+impl NewNode {
+    pub fn id(&self) -> String {
+        self.candidate.id.to_string()
+    }
+
+    /// An endpoint for this node that stays valid while the node joins a cluster.
+    pub fn endpoint(&self) -> Endpoint {
+        Endpoint::joining(self.address.clone(), self.candidate.id.to_string())
+    }
+
+    /// Whether it belongs to a cluster, as opposed to being standalone or waiting to join.
+    pub fn has_joined(&self) -> bool {
+        self.join_state == JoinState::Joined || self.view.members().count() > 1
+    }
+
+    /// Whether it serves no data until it joins a cluster.
+    pub fn awaits_join(&self) -> bool {
+        self.join_state.awaits_join()
+    }
+
+    /// Whether it can join without destroying data. A claimed node preserves its keys when it joins.
+    pub fn is_empty(&self) -> bool {
+        self.key_count == 0 || self.join_state == JoinState::Claimed
+    }
+
+    /// A warning for the operator if the node accepted writes that its cluster does not have.
+    pub fn lost_writes(&self) -> Option<String> {
+        (self.join_state == JoinState::Claimed && self.key_count > 0).then(|| {
+            format!(
+                "{} holds {} that never reached the cluster; it preserves the writes under \
+                 lost-writes/ in its data directory, list them with `cluster-cli log print`",
+                self.address,
+                pluralize(self.key_count, "key")
+            )
+        })
+    }
+
+    fn check_empty(&self) -> CliResult {
+        if self.is_empty() {
+            return Ok(());
+        }
+        let first =
+            if self.awaits_join() { " after CONFIG SET cluster-require-join no" } else { "" };
+        Err(Failure::refused(format!(
+            "{} holds {}; specify only empty nodes, or empty it with FLUSHALL{first}",
+            self.address,
+            pluralize(self.key_count, "key")
+        )))
+    }
+}
+
+/// Maps node IDs to addresses, and fails on a duplicate ID.
+fn unique_ids(new_nodes: &[NewNode]) -> CliResult<BTreeMap<String, &Address>> {
+    let mut ids = BTreeMap::new();
+    for NewNode { candidate, address, .. } in new_nodes {
+        if let Some(other) = ids.insert(candidate.id.to_string(), address) {
+            return Err(Failure::refused(format!(
+                "{other} and {address} are the same node, or one's data directory is a copy of \
+                 the other's; give each node its own --dir"
+            )));
+        }
+    }
+    Ok(ids)
+}
+
+fn classify(new_nodes: &[NewNode]) -> CliResult<InitialState> {
+    let ids = unique_ids(new_nodes)?;
+    let members: Vec<&NewNode> = new_nodes.iter().filter(|new_node| new_node.has_joined()).collect();
+    for new_node in &members {
+        let peers: BTreeSet<&str> = new_node.view.members().map(|peer| peer.id.as_str()).collect();
+        if !ids.keys().map(String::as_str).eq(peers.iter().copied()) {
+            return Err(Failure::refused(format!(
+                "{} already belongs to a cluster of {}; specify only empty nodes",
+                new_node.address,
+                pluralize(peers.len() as u64, "node")
+            )));
+        }
+    }
+    // A single standalone node is already a complete cluster.
+    if members.len() == new_nodes.len() || matches!(new_nodes, [only] if !only.awaits_join()) {
+        return Ok(InitialState::Formed(new_nodes[0].view.clone()));
+    }
+    if let Some(member) = members.first() {
+        let missing: Vec<_> = new_nodes.iter().filter(|node| !node.has_joined()).cloned().collect();
+        missing.iter().try_for_each(NewNode::check_empty)?;
+        return Ok(InitialState::Partial {
+            view: member.view.clone(),
+            member: member.endpoint(),
+            missing,
+        });
+    }
+    if let Some(claimed) = new_nodes.iter().find(|node| node.lost_writes().is_some()) {
+        return Err(Failure::refused(format!(
+            "{} holds keys and is at the address of a member of a running cluster; bring it back \
+             with `cluster-cli replace-node`",
+            claimed.address
+        )));
+    }
+    new_nodes.iter().try_for_each(NewNode::check_empty)?;
+    Ok(InitialState::Empty(new_nodes.iter().map(|new_node| new_node.candidate.clone()).collect()))
+}
+
+/// Inspects one node without changing it.
+pub async fn inspect_node(address: &Endpoint, password: Option<&str>) -> CliResult<NewNode> {
+    let mut node = Connection::open(address, password).await?;
+    let id = node.call(&["CLUSTER", "MYID"]).await?.text().unwrap_or_default();
+    let id: NodeId = id.parse().map_err(|_| {
+        Failure::refused(format!("{address} returned an invalid node ID: {id:?}"))
+    })?;
+    let view = node.view().await?;
+    let info = parse_info(&node.call(&["CLUSTER", "INFO"]).await?);
+    let join_state = JoinState::from_info(&info);
+    let key_count = key_count(&parse_info(&node.call(&["INFO", "keyspace"]).await?));
+    let settings = address_settings(&mut node).await?;
+    Ok(NewNode {
+        address: address.address().clone(),
+        candidate: Candidate { id, address: announced_address(address, &settings)? },
+        zone: settings.get("cluster-zone").cloned().unwrap_or_default(),
+        key_count,
+        view,
+        join_state,
+    })
+}
+
+/// Returns the address to record for a node: its `cluster-announce-*` settings, falling back to the
+/// address at which it was contacted.
+fn announced_address(contacted_at: &Address, settings: &BTreeMap<String, String>) -> CliResult<Place> {
+    let text = |name: &str| settings.get(name).filter(|value| !value.is_empty()).cloned();
+    let port = |name: &str| text(name)?.parse().ok().filter(|port| *port != 0);
+    let found = |by_tls: bool| (by_tls == tls::is_on()).then_some(contacted_at.port);
+    let plain_port = found(false).or_else(|| port("port"));
+    let tls_port = found(true).or_else(|| port("tls-port"));
+    let main_port = plain_port.unwrap_or(contacted_at.port);
+    let bus_port = port("cluster-announce-bus-port")
+        .or_else(|| port("cluster-port"))
+        .or_else(|| main_port.checked_add(BUS_PORT_OFFSET))
+        .ok_or_else(|| {
+            Failure::refused(format!(
+                "the default bus port of {contacted_at} (client port + {BUS_PORT_OFFSET}) is out \
+                 of range; set cluster-port"
+            ))
+        })?;
+    Ok(Place {
+        host: text("cluster-announce-ip").unwrap_or_else(|| contacted_at.host.clone()),
+        hostname: text("cluster-announce-hostname"),
+        port: port("cluster-announce-port").or(plain_port).unwrap_or(0),
+        bus_port,
+        tls_port: port("cluster-announce-tls-port").or(tls_port).unwrap_or(0),
+        zone: text("cluster-zone"),
+    })
+}
+
+/// Reads the directives that determine a node's announced address.
+async fn address_settings(node: &mut Connection) -> CliResult<BTreeMap<String, String>> {
+    let names = [
+        "cluster-announce-ip",
+        "cluster-announce-hostname",
+        "port",
+        "tls-port",
+        "cluster-announce-port",
+        "cluster-announce-tls-port",
+        "cluster-announce-bus-port",
+        "cluster-port",
+        "cluster-zone",
+    ];
+    let mut settings = BTreeMap::new();
+    for name in names {
+        let reply = node.call(&["CONFIG", "GET", name]).await?;
+        if let Some(value) = reply.field(name).and_then(ReplyExt::text) {
+            settings.insert(name.to_owned(), value);
+        }
+    }
+    Ok(settings)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::diagnostics::fixture::healthy_view;
+
+    fn standalone(number: u8) -> NewNode {
+        let address = Address::new("127.0.0.1", 7000 + u16::from(number));
+        let id = NodeId::new([number; 20]);
+        let mut view = healthy_view();
+        view.shards.truncate(1);
+        view.shards[0].members.truncate(1);
+        view.shards[0].members[0].id = id.to_string();
+        let place = announced_address(&address, &BTreeMap::new()).expect("there is room for a bus port");
+        let (candidate, zone) = (Candidate { id, address: place }, String::new());
+        NewNode { address, candidate, zone, key_count: 0, view, join_state: JoinState::Standalone }
+    }
+
+    /// Nodes that see each other as one cluster.
+    fn clustered(numbers: &[u8]) -> Vec<NewNode> {
+        let mut new_nodes: Vec<NewNode> = numbers.iter().copied().map(standalone).collect();
+        let view = View {
+            shards: new_nodes.iter().flat_map(|new_node| new_node.view.shards.clone()).collect(),
+        };
+        for new_node in &mut new_nodes {
+            new_node.view = view.clone();
+        }
+        new_nodes
+    }
+
+    fn rejection(new_nodes: &[NewNode]) -> String {
+        match classify(new_nodes) {
+            Err(failure) => failure.to_string(),
+            Ok(_) => panic!("the nodes were not rejected"),
+        }
+    }
+
+    #[test]
+    fn empty_nodes_and_formed_cluster_are_recognized() {
+        assert!(
+            matches!(classify(&[standalone(1), standalone(2)]), Ok(InitialState::Empty(nodes)) if nodes.len() == 2)
+        );
+        assert!(matches!(classify(&clustered(&[1, 2, 3])), Ok(InitialState::Formed(_))));
+        assert!(matches!(classify(&[standalone(1)]), Ok(InitialState::Formed(_))));
+    }
+
+    #[test]
+    fn cluster_with_different_shard_size_is_rejected() {
+        let formed = || classify(&clustered(&[1, 2, 3])).expect("they are one cluster");
+        assert!(matches!(formed().candidates(0), Ok(None)));
+        assert!(formed().candidates(2).is_err());
+    }
+
+    #[test]
+    fn duplicate_nonempty_and_foreign_nodes_are_rejected() {
+        assert!(rejection(&[standalone(1), standalone(1)]).contains("are the same node"));
+        let mut full = standalone(2);
+        full.key_count = 1;
+        assert!(rejection(&[standalone(1), full]).contains("127.0.0.1:7002 holds 1 key;"));
+        let mut part = clustered(&[1, 2, 3]);
+        part.pop();
+        assert!(rejection(&part).contains("already belongs to a cluster of 3 nodes"));
+        let mut half = clustered(&[1, 2]);
+        half[1] = standalone(2);
+        assert!(matches!(classify(&half), Ok(InitialState::Partial { missing, .. }) if missing.len() == 1));
+    }
+
+    #[test]
+    fn announced_address_overrides_contacted_address() {
+        let contacted_at = Address::new("10.0.0.1", 7000);
+        let set = |pairs: &[(&str, &str)]| {
+            let own = pairs.iter().map(|(name, value)| ((*name).into(), (*value).into()));
+            announced_address(&contacted_at, &own.collect())
+        };
+        let plain = set(&[("cluster-announce-ip", ""), ("cluster-port", "0")]).expect("it fits");
+        assert_eq!((plain.host.as_str(), plain.port, plain.bus_port), ("10.0.0.1", 7000, 17000));
+        let announced = set(&[
+            ("cluster-announce-ip", "192.0.2.1"),
+            ("cluster-announce-port", "1"),
+            ("cluster-announce-bus-port", "2"),
+            ("cluster-port", "3"),
+        ]);
+        let announced = announced.expect("it fits");
+        assert_eq!((announced.host.as_str(), announced.port, announced.bus_port), ("192.0.2.1", 1, 2));
+        let high = Address::new("10.0.0.1", 60000);
+        assert!(announced_address(&high, &BTreeMap::new()).is_err());
+    }
+}

@@ -1,0 +1,344 @@
+//! A small RESP client: one connection, one command at a time, with a timeout on every operation.
+//!
+//! It uses RESP2 and never sends `HELLO`, so that a missing password surfaces as a plain `NOAUTH`
+//! error. Error messages include the node's own text.
+//!
+//! A [`Connection`] can only be opened to an [`Endpoint`], and is returned only after the server has
+//! reported the cluster, shard and node ID that the endpoint expects.
+
+use std::{io, time::Duration};
+
+use quoris_resp::{Reply, ReplyError, ReplyScanner, encode_command};
+use tokio::{
+    io::{AsyncReadExt, AsyncWriteExt, split},
+    net::TcpStream,
+    time::timeout,
+};
+
+pub use quoris_survey::reply::ReplyExt;
+
+use crate::{
+    address::Address,
+    endpoint::{Endpoint, Identity},
+    failure::{Failure, CliResult},
+    login::Credentials,
+    diagnostics::{parse_info, info_number},
+    tls::{self, Stream},
+    view::View,
+};
+
+/// The default timeout for connecting and for a reply.
+pub const DEFAULT_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Error codes after which a retry may succeed.
+const TRANSIENT: [&str; 4] = ["TRYAGAIN", "LOADING", "CLUSTERDOWN", "MASTERDOWN"];
+
+/// A safety limit, far above any reply that `cluster-cli` expects.
+const REPLY_BYTES_MAX: usize = 64 << 20;
+
+/// The initial size of the receive buffer for pipelines.
+const READ_BYTES: usize = 64 << 10;
+
+/// An authenticated connection to a server whose identity has been verified.
+#[derive(Debug)]
+pub struct Connection {
+    address: Address,
+    identity: Identity,
+    is_tls: bool,
+    stream: Box<dyn Stream>,
+    reply_timeout: Duration,
+}
+
+impl Connection {
+    /// Connects with the credentials for Quoris nodes. See [`Connection::open_as`].
+    pub async fn open(endpoint: &Endpoint, password: Option<&str>) -> CliResult<Self> {
+        Self::open_as(endpoint, &Credentials::for_cluster(password)).await
+    }
+
+    /// Connects, authenticates and verifies the server's identity. A server other than the expected one
+    /// counts as unreachable.
+    pub async fn open_as(endpoint: &Endpoint, login: &Credentials) -> CliResult<Self> {
+        let mut connection = Self::dial(endpoint, login).await?;
+        let info = parse_info(&connection.call(&["INFO", "cluster"]).await?);
+        let node = if info_number(&info, "cluster_enabled") == Some(1) {
+            connection.call(&["CLUSTER", "MYID"]).await?.text().unwrap_or_default()
+        } else {
+            String::new()
+        };
+        connection.identity = Identity::new(&info, node);
+        let verified = endpoint.verify(&connection.identity);
+        verified.map_err(|mismatch| Failure::unreachable(mismatch.to_string()))?;
+        Ok(connection)
+    }
+
+    /// Sends `PING` to whichever server is at the address, and returns the reply.
+    pub async fn ping(address: &Address, password: Option<&str>) -> CliResult<Reply> {
+        Self::dial(address, &Credentials::for_cluster(password)).await?.call(&["PING"]).await
+    }
+
+    /// Connects and authenticates. Private, because the identity is not verified yet.
+    async fn dial(address: &Address, login: &Credentials) -> CliResult<Self> {
+        let dial = async {
+            let stream = TcpStream::connect((address.host.as_str(), address.port)).await?;
+            tls::secure(stream, &address.host, login.side).await
+        };
+        let stream = match timeout(DEFAULT_TIMEOUT, dial).await {
+            Ok(Ok(stream)) => stream,
+            Ok(Err(error)) => {
+                return Err(Failure::unreachable(format!(
+                    "cannot connect to {address}: {error}; is the node running?"
+                )));
+            }
+            Err(_) => return Err(timed_out(address, DEFAULT_TIMEOUT)),
+        };
+        let mut connection = Self {
+            address: address.clone(),
+            identity: Identity::default(),
+            is_tls: tls::is_on_for(login.side),
+            stream,
+            reply_timeout: DEFAULT_TIMEOUT,
+        };
+        if let Some(words) = login.auth_command() {
+            connection.call(&words).await?;
+        }
+        Ok(connection)
+    }
+
+    /// The IDs that the server reported.
+    pub fn identity(&self) -> &Identity {
+        &self.identity
+    }
+
+    /// An endpoint for further connections to this very server.
+    pub fn endpoint(&self) -> Endpoint {
+        Endpoint::member(self.address.clone(), self.identity.clone())
+    }
+
+    /// The cluster as this server sees it (`CLUSTER SHARDS`).
+    pub async fn view(&mut self) -> CliResult<View> {
+        let reply = self.call(&["CLUSTER", "SHARDS"]).await?;
+        self.read_view(&reply)
+    }
+
+    /// Parses this server's reply to `CLUSTER SHARDS`.
+    pub fn read_view(&self, reply: &Reply) -> CliResult<View> {
+        Ok(View::parse(reply, &self.identity.cluster, &self.address, self.is_tls)?)
+    }
+
+    /// Sets the reply timeout.
+    pub fn with_timeout(mut self, reply_timeout: Duration) -> Self {
+        self.reply_timeout = reply_timeout;
+        self
+    }
+
+    /// Returns the underlying stream, for protocols that are not request-reply.
+    pub fn into_stream(self) -> Box<dyn Stream> {
+        self.stream
+    }
+
+    /// Sends one command and waits for its reply; an error reply is a failure.
+    pub async fn call(&mut self, command: &[&str]) -> CliResult<Reply> {
+        match self.call_raw(command).await? {
+            Reply::Error(text) => Err(reply_error(&self.address, command, &text)),
+            reply => Ok(reply),
+        }
+    }
+
+    /// Like [`Connection::call`], with a custom timeout. Resets the timeout to the default
+    /// afterwards.
+    pub async fn call_with_timeout(&mut self, command: &[&str], reply_timeout: Duration) -> CliResult<Reply> {
+        self.reply_timeout = reply_timeout;
+        let outcome = self.call(command).await;
+        self.reply_timeout = DEFAULT_TIMEOUT;
+        outcome
+    }
+
+    /// Sends `count` encoded commands and returns their replies, including error replies.
+    pub async fn pipeline(
+        &mut self,
+        requests: &[u8],
+        count: usize,
+        reply_timeout: Duration,
+    ) -> CliResult<Vec<Reply>> {
+        let (mut reader, mut writer) = split(&mut self.stream);
+        // Read while writing, because a node stops reading when its replies are not consumed.
+        let exchange = async {
+            tokio::try_join!(writer.write_all(requests), read_replies(&mut reader, count))
+        };
+        match timeout(reply_timeout, exchange).await {
+            Ok(Ok(((), replies))) => Ok(replies),
+            Ok(Err(error)) => Err(connection_lost(&self.address, &error)),
+            Err(_) => Err(timed_out(&self.address, reply_timeout)),
+        }
+    }
+
+    /// Sends one command and returns its reply, even if that is an error reply.
+    pub async fn call_raw(&mut self, command: &[&str]) -> CliResult<Reply> {
+        let mut request = Vec::new();
+        encode_command(&mut request, command.iter().map(|word| word.as_bytes()));
+        let exchange = async {
+            self.stream.write_all(&request).await?;
+            read_reply(&mut *self.stream).await
+        };
+        match timeout(self.reply_timeout, exchange).await {
+            Ok(Ok(reply)) => Ok(reply),
+            Ok(Err(error)) => Err(connection_lost(&self.address, &error)),
+            Err(_) => Err(timed_out(&self.address, self.reply_timeout)),
+        }
+    }
+}
+
+/// Whether the same command may succeed in a moment.
+pub fn is_transient(error: &str) -> bool {
+    TRANSIENT.iter().any(|code| error.starts_with(code))
+}
+
+/// Whether the error says that the command or subcommand is unknown.
+pub fn is_unknown_command(error: &str) -> bool {
+    let error = error.to_ascii_lowercase();
+    error.starts_with("err unknown command") || error.starts_with("err unknown subcommand")
+}
+
+/// Converts an error reply into a [`Failure`] with an exit code and a hint for the user.
+pub fn reply_error(address: &Address, command: &[&str], text: &str) -> Failure {
+    let command = command_name(command);
+    if text.starts_with("NOPERM") {
+        Failure::refused(format!(
+            "{address} denied this user permission to run {command} ({text}); choose another \
+             user with --user or QUORIS_USER"
+        ))
+    } else if text.starts_with("NOAUTH") || text.starts_with("WRONGPASS") {
+        let hint = "pass the correct password with --password-file or QUORIS_PASSWORD";
+        Failure::unreachable(format!("authentication failed on {address} ({text}); {hint}"))
+    } else if text.starts_with("DENIED") {
+        Failure::unreachable(format!(
+            "{address} is in protected mode and accepts only local connections; set \
+             requirepass on it, or protected-mode no in a trusted network"
+        ))
+    } else if is_transient(text) {
+        Failure::unfinished(format!("{address} cannot serve {command} yet: {text}"))
+    } else if is_unknown_command(text) {
+        Failure::refused(format!(
+            "{address} does not support {command}: its release is older than cluster-cli; \
+             upgrade it"
+        ))
+    } else {
+        Failure::refused(format!("{address} refused {command}: {text}"))
+    }
+}
+
+/// Names a command for an error message. Omits the arguments, which may hold a password or a plan.
+fn command_name(command: &[&str]) -> String {
+    match command {
+        ["CLUSTER" | "CONFIG", subcommand, ..] => format!("{} {subcommand}", command[0]),
+        _ => command[0].into(),
+    }
+}
+
+fn connection_lost(address: &Address, error: &io::Error) -> Failure {
+    Failure::unreachable(format!("lost the connection to {address}: {error}; see the node's log"))
+}
+
+fn timed_out(address: &Address, reply_timeout: Duration) -> Failure {
+    let seconds = reply_timeout.as_secs();
+    Failure::unreachable(format!(
+        "{address} did not respond within {seconds} s; check the address and the node's log"
+    ))
+}
+
+async fn read_reply(stream: &mut dyn Stream) -> io::Result<Reply> {
+    let malformed =
+        |error: ReplyError| io::Error::new(io::ErrorKind::InvalidData, error.to_string());
+    let mut scanner = ReplyScanner::default();
+    let mut received = Vec::new();
+    loop {
+        if stream.read_buf(&mut received).await? == 0 {
+            return Err(io::ErrorKind::UnexpectedEof.into());
+        }
+        if scanner.scan(&received).map_err(malformed)?.is_some() {
+            let (reply, _) = Reply::parse(&received).map_err(malformed)?.expect("it was scanned");
+            return Ok(reply);
+        }
+        if received.len() > REPLY_BYTES_MAX {
+            return Err(io::Error::new(io::ErrorKind::InvalidData, "the reply is too large"));
+        }
+    }
+}
+
+async fn read_replies(
+    stream: &mut (impl AsyncReadExt + Unpin),
+    count: usize,
+) -> io::Result<Vec<Reply>> {
+    let malformed =
+        |error: ReplyError| io::Error::new(io::ErrorKind::InvalidData, error.to_string());
+    let mut scanner = ReplyScanner::default();
+    let (mut received, mut start) = (Vec::with_capacity(READ_BYTES), 0);
+    let mut replies = Vec::with_capacity(count);
+    while replies.len() < count {
+        if let Some(length) = scanner.scan(&received[start..]).map_err(malformed)? {
+            let reply = Reply::parse(&received[start..start + length]).map_err(malformed)?;
+            replies.push(reply.expect("it was scanned").0);
+            start += length;
+            continue;
+        }
+        received.drain(..start);
+        start = 0;
+        if stream.read_buf(&mut received).await? == 0 {
+            return Err(io::ErrorKind::UnexpectedEof.into());
+        }
+    }
+    Ok(replies)
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::net::TcpListener;
+
+    use super::*;
+
+    /// Sends `PING` to a fake node that replies with `bytes`.
+    async fn ping_with_reply(bytes: &'static [u8]) -> CliResult<Reply> {
+        let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
+        let port = listener.local_addr().expect("it is bound").port();
+        let node = async {
+            let (mut stream, _) = listener.accept().await.expect("the client comes");
+            let mut request = [0; 14];
+            stream.read_exact(&mut request).await.expect("the client asks");
+            assert_eq!(&request, b"*1\r\n$4\r\nPING\r\n");
+            stream.write_all(bytes).await.expect("the client listens");
+        };
+        let client = async { Connection::ping(&Address::new("127.0.0.1", port), None).await };
+        tokio::join!(node, client).1
+    }
+
+    #[tokio::test]
+    async fn all_reply_types_are_parsed() {
+        let pong = ping_with_reply(b"+PONG\r\n").await.expect("simple");
+        assert_eq!(pong.text().as_deref(), Some("PONG"));
+        let bulk = ping_with_reply(b"$3\r\na\r\n\r\n").await.expect("bulk");
+        assert_eq!(bulk.text().as_deref(), Some("a\r\n"));
+        assert_eq!(ping_with_reply(b":-7\r\n").await.expect("integer"), Reply::Integer(-7));
+        assert_eq!(ping_with_reply(b"$-1\r\n").await.expect("null"), Reply::Null);
+        assert_eq!(ping_with_reply(b"*-1\r\n").await.expect("null array"), Reply::Null);
+        let map = ping_with_reply(b"*2\r\n+slots\r\n*1\r\n:5\r\n").await.expect("array");
+        assert_eq!(map.field("slots"), Some(&Reply::Array(vec![Reply::Integer(5)])));
+    }
+
+    #[tokio::test]
+    async fn error_includes_node_text() {
+        let failure = ping_with_reply(b"-ERR no such thing\r\n").await.expect_err("an error");
+        assert!(failure.to_string().ends_with("refused PING: ERR no such thing"), "{failure}");
+        let failure = ping_with_reply(b"-NOAUTH Authentication required.\r\n").await.expect_err("an error");
+        assert!(failure.to_string().contains("--password"), "{failure}");
+    }
+
+    #[tokio::test]
+    async fn malformed_reply_is_rejected() {
+        for bytes in
+            [&b"HTTP/1.1 400\r\n"[..], b"$5\r\nab\r\nxyz", b"$99999999999\r\n", b":x\r\n", b"+cut"]
+        {
+            let failure = ping_with_reply(bytes).await.expect_err("no reply");
+            assert_eq!(failure.code, crate::failure::Code::Unreachable, "{failure}");
+        }
+    }
+}

@@ -1,0 +1,66 @@
+//! Collects the status of all nodes of a cluster concurrently.
+//!
+//! The seed node is queried first; its view lists the other nodes.
+
+use std::collections::BTreeMap;
+
+use futures::future::join_all;
+use quoris_survey::COMMANDS;
+pub use quoris_survey::status::*;
+use tokio::time::{Duration, Instant, sleep};
+
+use crate::{
+    address::Address,
+    endpoint::Endpoint,
+    failure::CliResult,
+    findings::{diagnose, worst_severity},
+    tls,
+    view::Member,
+    connection::Connection,
+};
+
+const CONFIRM_DELAY: Duration = Duration::from_millis(300);
+
+/// Collects the status of the cluster that `seed` belongs to. Fails only if the seed cannot be
+/// queried.
+pub async fn collect(seed: &Endpoint, password: Option<&str>) -> CliResult<ClusterStatus> {
+    let first = fetch_report(seed, password).await?;
+    let mut reports: BTreeMap<String, Result<NodeReport, String>> = BTreeMap::new();
+    let others: Vec<&Member> =
+        first.view.members().filter(|member| member.id != first.id).collect();
+    let requested = others.iter().map(async |member| fetch_report(&member.endpoint(), password).await);
+    for (member, outcome) in others.iter().zip(join_all(requested).await) {
+        reports.insert(member.id.clone(), outcome.map_err(|failure| failure.to_string()));
+    }
+    let id = first.id.clone();
+    reports.insert(id.clone(), Ok(first));
+    Ok(ClusterStatus::from_reports(&id, reports))
+}
+
+/// Like [`collect`], but tries a second time if all nodes respond and the cluster is not healthy: a
+/// leader transfer or a topology change in progress looks like a fault for a few milliseconds.
+pub async fn collect_confirmed(seed: &Endpoint, password: Option<&str>) -> CliResult<ClusterStatus> {
+    let status = collect(seed, password).await?;
+    if worst_severity(&diagnose(&status)).is_none() || status.reports().count() < status.nodes.len() {
+        return Ok(status);
+    }
+    sleep(CONFIRM_DELAY).await;
+    collect(seed, password).await
+}
+
+/// Connects to one node and fetches its report.
+pub async fn fetch_report(address: &Endpoint, password: Option<&str>) -> CliResult<NodeReport> {
+    query_report(&mut Connection::open(address, password).await?, address).await
+}
+
+/// Fetches a report over an existing connection to `address`.
+pub async fn query_report(node: &mut Connection, address: &Address) -> CliResult<NodeReport> {
+    let (mut replies, mut requested) = (Vec::new(), Instant::now());
+    let [info_commands @ .., health] = COMMANDS;
+    for command in info_commands {
+        requested = Instant::now();
+        replies.push(node.call(command).await?);
+    }
+    replies.push(node.call_raw(health).await?);
+    Ok(NodeReport::parse(&replies, address, tls::is_on(), requested)?)
+}

@@ -1,0 +1,83 @@
+//! `cluster-cli compare`: samples keys on a source and on the cluster that replicates it, and
+//! reports differences.
+
+use std::time::Duration;
+
+use serde_json::json;
+use tokio::time::sleep;
+
+use super::{
+    compare::{compare, sample},
+    layout::LayoutWatcher,
+    source::COMMAND_TIMEOUT,
+    view_of,
+};
+use crate::{
+    args::Compare,
+    failure::{Code, Failure, CliResult},
+    login::Credentials,
+    output::print_line,
+    progress::Progress,
+    selection::DbKey,
+    table::{pluralize, format_count},
+    connection::Connection,
+    writer::Writer,
+};
+
+/// How often a differing key is checked again, because the difference may be replication lag.
+const RECHECKS: usize = 10;
+const RECHECK_DELAY: Duration = Duration::from_millis(300);
+/// The number of differing keys that the text output lists.
+const LISTED_KEYS_MAX: usize = 20;
+
+pub async fn run(args: &Compare) -> CliResult {
+    let source = LayoutWatcher::open_served(&args.source.address, &args.source.login()).await?;
+    let own = Credentials::for_cluster(args.access.password.as_deref());
+    let mut cluster = Writer::new(&args.node, own.clone(), view_of(&args.node, &own).await?);
+    let mut progress = Progress::new(args.output.json);
+    let (mut equal, mut differing) = (0, Vec::new());
+    for master in source.layout.masters() {
+        let server = Connection::open_as(&master.endpoint, &source.login).await?;
+        let mut server = server.with_timeout(COMMAND_TIMEOUT);
+        for _ in 0..args.rounds {
+            let mut found = sample(&mut server, &args.selection, &mut cluster).await?;
+            equal += found.equal;
+            for _ in 0..RECHECKS {
+                if found.differing.is_empty() {
+                    break;
+                }
+                sleep(RECHECK_DELAY).await;
+                for (db, key) in std::mem::take(&mut found.differing) {
+                    server.call(&["SELECT", &db.to_string()]).await?;
+                    let keys = (db, &[key.as_slice()][..]);
+                    let again = compare(&mut server, keys, &args.selection, &mut cluster).await?;
+                    equal += again.equal;
+                    found.differing.extend(again.differing);
+                }
+            }
+            differing.extend(found.differing);
+            progress.step(format!("{} reads compared", format_count(equal + differing.len() as u64)));
+        }
+    }
+    progress.finish();
+    differing.sort_unstable();
+    differing.dedup();
+    print_result(equal, &differing, args.output.json);
+    if differing.is_empty() {
+        return Ok(());
+    }
+    let keys = pluralize(differing.len() as u64, "key");
+    Err(Failure::new(Code::Broken, format!("{keys} with a different value in {}", args.node)))
+}
+
+fn print_result(equal: u64, differing: &[DbKey], is_json: bool) {
+    let named = differing.iter().map(|(db, key)| (*db, key.escape_ascii().to_string()));
+    if is_json {
+        let named = named.map(|(db, key)| json!({ "database": db, "key": key }));
+        return print_line(json!({ "equal": equal, "differing": named.collect::<Vec<_>>() }));
+    }
+    print_line(format_args!("{} matched on both sides", pluralize(equal, "read")));
+    for (db, key) in named.take(LISTED_KEYS_MAX) {
+        print_line(format_args!("differs: {key} (database {db})"));
+    }
+}

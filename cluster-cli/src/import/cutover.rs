@@ -1,0 +1,194 @@
+//! The cutover: pauses writes on the source, copies the remaining changes, and compares both sides
+//! before clients are told to switch.
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use super::{barrier::Attempt, compare, copy::Copier, layout::Server, source, values::retryable};
+use crate::{
+    address::Address,
+    failure::{Failure, CliResult},
+    table::pluralize,
+    connection::{Connection, ReplyExt as _},
+};
+
+/// The duration of `CLIENT PAUSE WRITE`, and so the longest that writers wait.
+const WRITE_PAUSE: Duration = Duration::from_secs(30);
+/// The cutover is abandoned after this long, well before the pause ends.
+const CUT_OVER_TIMEOUT: Duration = Duration::from_secs(20);
+/// Makes a server refuse every write: no server has that many replicas. A lag of 0 would disable the check.
+const REJECT_WRITES_CONFIG: [(&str, &str); 2] =
+    [("min-replicas-max-lag", "10"), ("min-replicas-to-write", "2147483647")];
+
+/// The result of a successful cutover.
+#[derive(Clone, Copy, Debug)]
+pub struct CutoverResult {
+    /// The number of keys compared, all of which were equal.
+    pub compared: u64,
+    /// How long writes were paused.
+    paused: Duration,
+    /// Whether the source was configured to reject writes.
+    pub rejects_writes: bool,
+}
+
+impl CutoverResult {
+    /// Formats the result and the operator's next step.
+    pub fn summary(&self, source: &Address) -> String {
+        let (compared, paused) = (pluralize(self.compared, "key"), self.paused.as_millis());
+        let closed = if self.rejects_writes {
+            format!(
+                "{source} now rejects writes; to undo that, run CONFIG SET \
+                 min-replicas-to-write 0"
+            )
+        } else {
+            format!("{source} could not be configured to reject writes: stop it now")
+        };
+        format!(
+            "cutover complete: writes were paused for {paused} ms, {compared} compared and equal\n{closed}\npoint clients at the cluster"
+        )
+    }
+}
+
+/// A node of the source during the cutover.
+struct SourceNode {
+    server: Connection,
+    is_master: bool,
+    /// The directives that were changed, with their former values.
+    changed: Vec<(&'static str, String)>,
+}
+
+impl SourceNode {
+    /// Configures the server to reject writes. Returns `false` if it does not allow that.
+    async fn reject_writes(&mut self) -> bool {
+        for (name, value) in REJECT_WRITES_CONFIG {
+            let old = self.server.call(&["CONFIG", "GET", name]).await;
+            let Some(old) = old.ok().and_then(|it| it.field(name)?.text()) else { return false };
+            self.changed.push((name, old));
+            if self.server.call(&["CONFIG", "SET", name, value]).await.is_err() {
+                return false;
+            }
+        }
+        true
+    }
+
+    async fn restore_config(&mut self) {
+        for (name, value) in self.changed.drain(..) {
+            // A server that has failed keeps no `CONFIG SET`.
+            let _ = self.server.call(&["CONFIG", "SET", name, &value]).await;
+        }
+    }
+}
+
+impl Copier<'_> {
+    /// Performs the cutover, or leaves the source as it was.
+    pub async fn cut_over(&mut self) -> CliResult<Attempt<CutoverResult>> {
+        self.progress.step("cutting over");
+        let mut nodes = Vec::new();
+        let result = retryable(self.try_cut_over(&mut nodes).await).map(Result::flatten);
+        let has_cut_over = matches!(result, Ok(Ok(_)));
+        // A source that could not be closed stays paused, which gives the operator time to stop it.
+        let stays_paused = matches!(result, Ok(Ok(CutoverResult { rejects_writes: false, .. })));
+        for node in &mut nodes {
+            if !has_cut_over {
+                node.restore_config().await;
+            }
+            if node.is_master && !stays_paused {
+                // The pause ends by itself, too.
+                let _ = node.server.call(&["CLIENT", "UNPAUSE"]).await;
+            }
+        }
+        result
+    }
+
+    async fn try_cut_over(&mut self, nodes: &mut Vec<SourceNode>) -> CliResult<Attempt<CutoverResult>> {
+        // Masters without slots and replicas are closed too, because they can become owners later.
+        self.source.refresh_all().await?;
+        let is_master = |server: &Server| server.info.text("role") != "slave";
+        for server in &self.source.layout.servers {
+            let connection = Connection::open_as(&server.endpoint, &self.source.login).await?;
+            let connection = connection.with_timeout(source::COMMAND_TIMEOUT);
+            nodes.push(SourceNode {
+                server: connection,
+                is_master: is_master(server),
+                changed: Vec::new(),
+            });
+        }
+        let (began, pause) = (Instant::now(), WRITE_PAUSE.as_millis().to_string());
+        for node in nodes.iter_mut().filter(|node| node.is_master) {
+            node.server.call(&["CLIENT", "PAUSE", &pause, "WRITE"]).await?;
+        }
+        let time_left = || CUT_OVER_TIMEOUT.saturating_sub(began.elapsed());
+        if let Err(obstacle) = self.catch_up(time_left()).await? {
+            return if time_left().is_zero() {
+                Err(too_slow(&obstacle))
+            } else {
+                Ok(Err(obstacle))
+            };
+        }
+        if let Some(obstacle) = self.compare_counts() {
+            return Ok(Err(obstacle));
+        }
+        let compared = self.compare_samples().await?;
+        // Quoris accepts the directives and ignores them.
+        let mut rejects_writes = self.source.layout.masters().all(|master| !master.info.is_quoris());
+        for node in nodes.iter_mut() {
+            rejects_writes &= node.reject_writes().await;
+        }
+        // The pause may have ended early, or a slot may have moved to a master that was not paused.
+        if let Err(obstacle) = self.catch_up(time_left()).await? {
+            return Ok(Err(obstacle));
+        }
+        for master in self.source.layout.servers.iter().filter(|server| is_master(server)) {
+            if !nodes.iter().any(|it| it.is_master && it.server.endpoint() == master.endpoint) {
+                return Ok(Err(format!("{} became a master during the cutover", master.endpoint)));
+            }
+        }
+        let paused = began.elapsed();
+        if !rejects_writes && paused >= WRITE_PAUSE {
+            return Err(too_slow("the write pause has expired"));
+        }
+        Ok(Ok(CutoverResult { compared, paused, rejects_writes }))
+    }
+
+    /// A check that does not depend on the followers. If it fails, everything is copied again.
+    fn compare_counts(&self) -> Option<String> {
+        let (source, target) = (&self.source.layout, &self.target.layout);
+        // Quoris does not count the hashes whose fields expire.
+        if !self.selection.is_identity() || source.masters().any(|it| it.info.is_quoris()) {
+            return None;
+        }
+        let expected: u64 = source.masters().map(|it| it.info.persistent_keys()).sum();
+        let found: u64 = target.masters().map(|it| it.info.key_count()).sum();
+        if found >= expected {
+            return None;
+        }
+        self.readers.values().for_each(|reader| reader.source.invalidate());
+        let hint = "a master may hold keys of slots that it does not own";
+        Some(format!("the cluster has fewer keys than the source ({hint})"))
+    }
+
+    /// Returns how many keys were compared.
+    async fn compare_samples(&mut self) -> CliResult<u64> {
+        let mut compared = 0;
+        for reader in self.readers.values() {
+            let mut server = reader.source.connect().await?;
+            let found = compare::sample(&mut server, self.selection, &mut self.writer).await?;
+            if let Some((db, key)) = found.differing.first() {
+                return Err(Failure::unfinished(format!(
+                    "the cluster has a different value for {} (database {db}); clients stay \
+                     on the source",
+                    key.escape_ascii()
+                )));
+            }
+            compared += found.equal;
+        }
+        Ok(compared)
+    }
+}
+
+fn too_slow(obstacle: &str) -> Failure {
+    Failure::unfinished(format!(
+        "{obstacle}; clients stay on the source. Retry when the write load is lower"
+    ))
+}

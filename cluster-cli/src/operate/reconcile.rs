@@ -1,0 +1,295 @@
+//! The controller's decision logic: a pure function from the observed state to the next step.
+
+use crate::{
+    address::Address,
+    view::{Member, Shard, View},
+};
+
+/// An address that should have a cluster member, and what was found there.
+#[derive(Clone, Debug)]
+pub struct ObservedNode {
+    pub address: Address,
+    pub state: NodeState,
+}
+
+impl ObservedNode {
+    fn is_empty(&self) -> bool {
+        matches!(self.state, NodeState::Empty(_))
+    }
+
+    /// Returns the error if the address is unreachable.
+    fn unreachable_reason(&self) -> Option<&str> {
+        match &self.state {
+            NodeState::Unreachable(reason) => Some(reason),
+            _ => None,
+        }
+    }
+}
+
+/// What responds at an address.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum NodeState {
+    /// The address could not be queried, for this reason.
+    Unreachable(String),
+    /// An empty standalone node with this ID.
+    Empty(String),
+    /// A cluster member with this ID.
+    Member(String),
+    /// A node that was removed from its cluster and still has its data.
+    Removed,
+    /// A standalone node that holds keys, which must not be destroyed.
+    Standalone,
+}
+
+/// The controller's next action.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Step {
+    /// All nodes are empty: form a cluster of these.
+    Form(Vec<Address>),
+    /// Reset a removed node to an empty one.
+    Reset(Address),
+    /// Replace the member with this ID by an empty node.
+    Replace(String, Address),
+    /// Add these nodes to shards that have too few members.
+    Join(Vec<Address>),
+    /// Create a shard from these nodes.
+    AddShard(Vec<Address>),
+    /// Migrate all slots off the shard with this ID and remove its nodes.
+    RemoveShard(String),
+    /// Remove the member with this ID.
+    Remove(String),
+    /// Rebalance the slots.
+    Rebalance,
+    /// No step is possible now, for this reason.
+    Wait(String),
+    /// The cluster is in the desired state.
+    Done,
+}
+
+/// Returns the next step towards shards of `shard_size` nodes. `view` is the cluster's topology, if
+/// a cluster exists. `resets_removed` allows removed nodes to be reused.
+pub fn next_step(nodes: &[ObservedNode], view: Option<&View>, shard_size: usize, resets_removed: bool) -> Step {
+    let unreachable = nodes.iter().find_map(ObservedNode::unreachable_reason);
+    if nodes.len() == 1 && view.is_none() && !nodes[0].is_empty() {
+        // A single node is a complete cluster and may have keys. An empty one may be waiting to
+        // join.
+        return unreachable.map_or(Step::Done, |reason| Step::Wait(reason.into()));
+    }
+    if let Some(node) = nodes.iter().find(|node| node.state == NodeState::Standalone) {
+        return Step::Wait(format!(
+            "{} has keys and belongs to no cluster; empty it with FLUSHALL, or specify \
+             another node",
+            node.address
+        ));
+    }
+    if let Some(node) = nodes.iter().find(|node| resets_removed && node.state == NodeState::Removed) {
+        return Step::Reset(node.address.clone());
+    }
+    let Some(view) = view else {
+        return match unreachable {
+            Some(reason) => Step::Wait(reason.into()),
+            None if nodes.iter().all(ObservedNode::is_empty) => {
+                let first = if shard_size == 1 { nodes } else { &nodes[..shard_size] };
+                Step::Form(addresses(first))
+            }
+            None => Step::Wait("no node belongs to a cluster, and not all are empty".into()),
+        };
+    };
+    let empty: Vec<&ObservedNode> = nodes.iter().filter(|node| node.is_empty()).collect();
+    // These were invited but have not accepted their plan. They may all be needed for a quorum.
+    let is_invited =
+        |node: &&ObservedNode| matches!(&node.state, NodeState::Empty(id) if view.shard_index_of(id).is_some());
+    let invited: Vec<Address> =
+        nodes.iter().filter(is_invited).map(|node| node.address.clone()).collect();
+    if !invited.is_empty() {
+        return Step::Join(invited);
+    }
+    for node in &empty {
+        // An empty node at a member's address means that the member lost its data.
+        if let Some(lost) = view.members().find(|member| member.address == node.address) {
+            return Step::Replace(lost.id.clone(), node.address.clone());
+        }
+    }
+    if let Some(replaced) = view.members().find(|member| is_replaced(member, nodes, view)) {
+        return Step::Remove(replaced.id.clone());
+    }
+    let desired_shards = nodes.len() / shard_size;
+    scale_in(nodes, view, &empty, shard_size, desired_shards)
+        .or_else(|| scale_out(nodes, view, &empty, shard_size))
+        .unwrap_or_else(|| unreachable.map_or(Step::Done, |reason| Step::Wait(reason.into())))
+}
+
+/// Whether a replacement was interrupted: another member of the shard has this one's address and
+/// answers there, and this one is nowhere else.
+fn is_replaced(member: &Member, nodes: &[ObservedNode], view: &View) -> bool {
+    let answers_at = |member: &Member| {
+        let node = nodes.iter().find(|node| node.state == NodeState::Member(member.id.clone()));
+        node.map(|node| node.address.clone())
+    };
+    let is_successor = |other: &Member| {
+        other.address == member.address && answers_at(other).as_ref() == Some(&member.address)
+    };
+    let mut peers =
+        view.shard_index_of(&member.id).into_iter().flat_map(|home| &view.shards[home].members);
+    answers_at(member).is_none() && peers.any(is_successor)
+}
+
+/// Whether a member is in the desired list, matched by address or by ID.
+pub fn is_desired(member: &Member, nodes: &[ObservedNode]) -> bool {
+    nodes.iter().any(|node| {
+        node.address == member.address || node.state == NodeState::Member(member.id.clone())
+    })
+}
+
+/// Returns the step for members that are not in the desired list.
+fn scale_in(
+    nodes: &[ObservedNode],
+    view: &View,
+    empty: &[&ObservedNode],
+    shard_size: usize,
+    desired_shards: usize,
+) -> Option<Step> {
+    let bare = view.shards.iter().find(|shard| shard.slots.is_empty());
+    if let Some(shard) = bare.filter(|_| view.shards.len() > desired_shards) {
+        // Its slots have already been migrated.
+        return Some(Step::RemoveShard(shard.id.clone()));
+    }
+    let extra =
+        |shard: &Shard| shard.members.iter().filter(|member| !is_desired(member, nodes)).count();
+    let undesired = view.members().find(|member| !is_desired(member, nodes))?;
+    // An unreachable address could be this very member, recorded under another address.
+    let is_known = |node: &ObservedNode| view.members().any(|member| member.address == node.address);
+    let unknown = nodes.iter().filter(|node| !is_known(node)).find_map(ObservedNode::unreachable_reason);
+    if let Some(reason) = unknown {
+        return Some(Step::Wait(format!("{reason}; it may be {}", undesired.address)));
+    }
+    if view.shards.len() > desired_shards {
+        let shard = view.shards.iter().max_by_key(|shard| extra(shard))?;
+        return Some(Step::RemoveShard(shard.id.clone()));
+    }
+    if let Some(node) = empty.first() {
+        return Some(Step::Replace(undesired.id.clone(), node.address.clone()));
+    }
+    let home = &view.shards[view.shard_index_of(&undesired.id)?];
+    if home.members.len() > shard_size {
+        return Some(Step::Remove(undesired.id.clone()));
+    }
+    Some(Step::Wait(format!("no empty node is available to replace {}", undesired.address)))
+}
+
+/// Returns the step for empty nodes. The list is ordered shard by shard, so consecutive empty nodes
+/// form a new shard.
+fn scale_out(nodes: &[ObservedNode], view: &View, empty: &[&ObservedNode], shard_size: usize) -> Option<Step> {
+    let missing = view.shards.iter().map(|shard| shard_size.saturating_sub(shard.members.len()));
+    let joining: Vec<Address> =
+        empty.iter().take(missing.sum()).map(|node| node.address.clone()).collect();
+    if !joining.is_empty() {
+        return Some(Step::Join(joining));
+    }
+    if let Some(shard) = nodes.chunks(shard_size).find(|shard| shard.iter().all(ObservedNode::is_empty)) {
+        return Some(Step::AddShard(addresses(shard)));
+    }
+    view.shards.iter().any(|shard| shard.slots.is_empty()).then_some(Step::Rebalance)
+}
+
+fn addresses(nodes: &[ObservedNode]) -> Vec<Address> {
+    nodes.iter().map(|node| node.address.clone()).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::diagnostics::fixture::healthy_view;
+
+    /// Builds one node per letter, at ports from 7000: member, empty, silent (unreachable),
+    /// removed, or `x` for standalone.
+    fn observed_nodes(view: &View, states: &str) -> Vec<ObservedNode> {
+        let node = |(port, letter): (u16, char)| {
+            let address = Address::new("127.0.0.1", port);
+            let member = view.members().find(|member| member.address == address);
+            let state = match letter {
+                'm' => NodeState::Member(member.expect("the view has it").id.clone()),
+                'e' => NodeState::Empty(format!("new {port}")),
+                's' => NodeState::Unreachable(format!("{port} is silent")),
+                'r' => NodeState::Removed,
+                _ => NodeState::Standalone,
+            };
+            ObservedNode { address, state }
+        };
+        (7000..).zip(states.chars()).map(node).collect()
+    }
+
+    fn at(ports: &[u16]) -> Vec<Address> {
+        ports.iter().map(|port| Address::new("127.0.0.1", *port)).collect()
+    }
+
+    /// Returns the next step for a cluster of two shards of three nodes.
+    fn next(states: &str) -> Step {
+        let view = healthy_view();
+        next_step(&observed_nodes(&view, states), Some(&view), 3, true)
+    }
+
+    #[test]
+    fn cluster_is_formed_once_all_nodes_are_up() {
+        let first = |states| next_step(&observed_nodes(&healthy_view(), states), None, 3, true);
+        assert_eq!(first("eeeeee"), Step::Form(at(&[7000, 7001, 7002])));
+        assert_eq!(next_step(&observed_nodes(&healthy_view(), "ee"), None, 1, true), Step::Form(at(&[7000, 7001])));
+        assert_eq!(next_step(&observed_nodes(&healthy_view(), "x"), None, 1, true), Step::Done);
+        assert!(matches!(first("ees"), Step::Wait(_)));
+        assert!(matches!(first("eex"), Step::Wait(_)));
+    }
+
+    #[test]
+    fn desired_state_needs_no_step() {
+        assert_eq!(next("mmmmmm"), Step::Done);
+        assert!(matches!(next("mmmmms"), Step::Wait(_)), "it may come back");
+    }
+
+    #[test]
+    fn member_that_lost_its_data_is_replaced_in_place() {
+        let last = healthy_view().members().last().expect("there are six").clone();
+        assert_eq!(next("mmmmme"), Step::Replace(last.id, last.address));
+    }
+
+    #[test]
+    fn three_new_nodes_form_a_shard() {
+        assert_eq!(next("mmmmmmeee"), Step::AddShard(at(&[7006, 7007, 7008])));
+        assert_eq!(next("mmmmmmees"), Step::Wait("7008 is silent".into()));
+        assert_eq!(next("mmmmmmeer"), Step::Reset(at(&[7008])[0].clone()));
+    }
+
+    #[test]
+    fn shorter_node_list_removes_a_shard() {
+        let mut view = healthy_view();
+        assert_eq!(next("mmm"), Step::RemoveShard(view.shards[1].id.clone()));
+        view.shards[0].slots.clear();
+        let step = next_step(&observed_nodes(&view, "mmm"), Some(&view), 3, true);
+        assert_eq!(step, Step::RemoveShard(view.shards[0].id.clone()), "its slots have moved");
+    }
+
+    #[test]
+    fn a_shard_keeps_its_size_while_its_nodes_change() {
+        let mut view = healthy_view();
+        view.shards.truncate(1);
+        // The second and third members are not in the desired list.
+        let mut nodes = observed_nodes(&view, "mee");
+        (nodes[1].address.port, nodes[2].address.port) = (8001, 8002);
+        let leaving = view.shards[0].members[1].id.clone();
+        let step = next_step(&nodes, Some(&view), 3, true);
+        assert_eq!(step, Step::Replace(leaving, at(&[8001])[0].clone()));
+        nodes[2].state = NodeState::Unreachable("8002 is silent".into());
+        let step = next_step(&nodes, Some(&view), 3, true);
+        assert!(matches!(step, Step::Wait(_)), "{step:?}: it may be a member by another name");
+    }
+
+    #[test]
+    fn interrupted_operations_are_resumed() {
+        let mut view = healthy_view();
+        let gone = view.shards[1].members.pop().expect("it had three").address;
+        let step = next_step(&observed_nodes(&healthy_view(), "mmmmme"), Some(&view), 3, true);
+        assert_eq!(step, Step::Join(vec![gone]));
+        let mut view = healthy_view();
+        view.shards[1].slots.clear();
+        assert_eq!(next_step(&observed_nodes(&view, "mmmmmm"), Some(&view), 3, true), Step::Rebalance);
+    }
+}

@@ -1,0 +1,380 @@
+//! Point-in-time recovery: replays the archived log onto a backup, up to `--until`.
+//!
+//! Only the engine can apply log entries, so `quoris-node --replay` does that for one shard at a time.
+//! Its reports are combined by [`ownership`](crate::ownership). A shard counts as complete if the replay
+//! reached an entry stamped after the target time, or the index of a watermark that is not older.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fs,
+    path::{Path, PathBuf},
+    process::Stdio,
+    sync::Arc,
+    time::{Duration, SystemTime},
+};
+
+use quoris_storage::{Archive, RealDisk, SnapshotFile, Watermark, utc};
+use serde::Deserialize;
+use tempfile::TempDir;
+use tokio::{
+    process::Command,
+    time::{Instant, sleep},
+};
+
+use crate::{
+    args::PointInTime,
+    cluster_config::ClusterConfig,
+    failure::{Failure, CliResult},
+    ownership::{SlotHistory, Source, resolve},
+    program::node_binary,
+    progress::Progress,
+    restore_plan::{Part, Plan, VerifiedBackup, fill_uncovered, slots_from},
+    view::{SlotRange, format_slots},
+};
+
+/// A leader that has written no watermark for this long is taken to be stopped.
+const WATERMARK_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long to wait for running nodes to archive their last entries. `archive-timeout` defaults to 60 s.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_mins(3);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// The tolerated difference between the local clock and those of the nodes.
+const CLOCK_SKEW_MAX_MS: u64 = 60_000;
+
+/// The output of `quoris-node --replay`, where the fields are documented.
+#[derive(Debug, Deserialize)]
+struct Replayed {
+    file: PathBuf,
+    index: u64,
+    time_ms: u64,
+    next_ms: Option<u64>,
+    problem: Option<String>,
+    transitions: Vec<Transition>,
+    staged_later: Vec<String>,
+    config: Option<Vec<u8>>,
+}
+
+#[derive(Debug, Deserialize)]
+struct Transition {
+    index: u64,
+    time_ms: u64,
+    slot_states: String,
+}
+
+struct Shard {
+    id: String,
+    archive: Archive,
+    /// The position in the manifest; `None` for a shard that was added after the backup.
+    in_backup: Option<usize>,
+    /// Whether the manifest or a watermark shows that it belongs to the cluster of the backup.
+    is_member: bool,
+    /// The lowest index that a watermark has shown to cover the target time.
+    needed_index: Option<u64>,
+    /// `None` until it is replayed, and again when its archive has grown.
+    replayed: Option<Replayed>,
+}
+
+/// One point-in-time recovery.
+struct Recovery<'a> {
+    program: PathBuf,
+    backup: &'a VerifiedBackup,
+    archive: &'a Path,
+    until_ms: u64,
+    scratch: TempDir,
+}
+
+/// The local clock, in milliseconds since the Unix epoch.
+#[expect(clippy::disallowed_methods, reason = "an offline command has no node to ask for the time")]
+pub fn local_time_ms() -> u64 {
+    let elapsed = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH);
+    elapsed.map_or(0, |elapsed| elapsed.as_millis() as u64)
+}
+
+/// Plans the restore of `backup`, with the archive applied if `point` names a time. Relative times
+/// count back from `now_ms`.
+pub async fn plan(
+    backup: &VerifiedBackup,
+    point: &PointInTime,
+    now_ms: u64,
+    progress: &mut Progress,
+) -> CliResult<Plan> {
+    let (Some(until), Some(archive)) = (point.until, &point.archive) else {
+        return Ok(backup.plan());
+    };
+    let program = node_binary(point.node_binary.as_deref())?;
+    let scratch = TempDir::new().map_err(|error| {
+        Failure::refused(format!("cannot create a temporary directory: {error}; see TMPDIR"))
+    })?;
+    let until_ms = until.unix_ms(now_ms);
+    Recovery { program, backup, archive, until_ms, scratch }.plan(progress).await
+}
+
+impl Recovery<'_> {
+    async fn plan(self, progress: &mut Progress) -> CliResult<Plan> {
+        let manifest = &self.backup.manifest;
+        let in_backup = manifest.shards.iter().enumerate();
+        let mut shards: Vec<Shard> =
+            in_backup.map(|(position, file)| self.shard(&file.shard, Some(position))).collect();
+        let deadline = Instant::now() + CATCH_UP_TIMEOUT;
+        let (mut sources, histories) = loop {
+            for shard in shards.iter_mut().filter(|shard| shard.replayed.is_none()) {
+                progress.step(format!("replaying the log of shard {}", shard.id));
+                shard.replayed = Some(self.replay(shard, None).await?);
+            }
+            let histories = self.histories(&mut shards)?;
+            let sources = resolve(&histories);
+            if sources.iter().all(Option::is_some) {
+                break (sources, histories);
+            }
+            if !self.add_new_shards(&mut shards)?
+                && !self.wait_for_archive(&mut shards, &histories, deadline, progress).await
+            {
+                break (sources, histories);
+            }
+        };
+        let uncovered = fill_uncovered(&mut sources, &histories);
+        let missing =
+            (!uncovered.is_empty()).then(|| self.explain(&uncovered, &shards, &histories));
+        let (mut parts, mut configs) = (Vec::new(), Vec::new());
+        for source in sources.iter().flatten().copied().collect::<BTreeSet<Source>>() {
+            let shard = &shards[source.shard];
+            let replayed = shard.replayed();
+            let path = if source.index == replayed.index {
+                replayed.file.clone()
+            } else {
+                self.replay_to(shard, source.index).await?
+            };
+            let preamble = SnapshotFile::open(&RealDisk, &path).and_then(|file| file.preamble());
+            let preamble = preamble.map_err(|error| Failure::refused(error.to_string()))?;
+            parts.push(Part { path, slots: slots_from(&sources, source), preamble });
+            let logged = replayed.config.as_deref().and_then(ClusterConfig::parse);
+            configs.extend(logged.or_else(|| self.backup.config.clone()));
+        }
+        let config = ClusterConfig::merge(configs);
+        Ok(Plan { parts, config, missing, scratch: Some(self.scratch) })
+    }
+
+    fn shard(&self, id: &str, in_backup: Option<usize>) -> Shard {
+        let archive = Archive::new(Arc::new(RealDisk), self.archive, id);
+        let is_member = in_backup.is_some();
+        Shard {
+            id: id.to_owned(),
+            archive,
+            in_backup,
+            is_member,
+            needed_index: None,
+            replayed: None,
+        }
+    }
+
+    /// Adds the other shards of the archive that can own slots at the target time. Returns whether there
+    /// were any.
+    fn add_new_shards(&self, shards: &mut Vec<Shard>) -> CliResult<bool> {
+        let manifest = &self.backup.manifest;
+        let entries = fs::read_dir(self.archive)
+            .map_err(|error| Failure::refused(format!("{}: {error}", self.archive.display())))?;
+        let names = entries.filter_map(|entry| entry.ok()?.file_name().into_string().ok());
+        let is_id = |name: &String| name.len() == 40 && name.bytes().all(|b| b.is_ascii_hexdigit());
+        let known = shards.len();
+        for id in names.filter(is_id).collect::<BTreeSet<_>>() {
+            let shard = self.shard(&id, None);
+            let files = shard.archive.watermarks();
+            let is_foreign = files.iter().any(|file| file.cluster != manifest.cluster);
+            let was_removed = shard.newest_watermark_ms().is_some_and(|time_ms| {
+                let time_ms = time_ms.saturating_add(CLOCK_SKEW_MAX_MS);
+                manifest.shards.iter().all(|file| time_ms < file.taken_ms)
+            });
+            let is_new = shards.iter().all(|other| other.id != id);
+            if is_new && !is_foreign && !was_removed && !manifest.shards.is_empty() {
+                shards.push(Shard { is_member: !files.is_empty(), ..shard });
+            }
+        }
+        Ok(shards.len() > known)
+    }
+
+    /// One history for each shard. That of a shard which may belong to another cluster is left empty.
+    fn histories(&self, shards: &mut [Shard]) -> CliResult<Vec<SlotHistory>> {
+        let mut histories = Vec::new();
+        for shard in &mut *shards {
+            shard.read_watermarks(self.until_ms);
+            let replayed = shard.replayed();
+            let base = shard.in_backup.map(|position| self.backup.histories[position].clone());
+            let mut history = base.unwrap_or_else(|| SlotHistory::new(&[], 0));
+            for Transition { index, time_ms, slot_states } in &replayed.transitions {
+                history.update(*index, *time_ms, slot_states).ok_or_else(|| self.incompatible())?;
+            }
+            replayed.staged_later.iter().for_each(|attempt| history.stages_later(attempt));
+            history.index = replayed.index;
+            history.is_complete = shard.needed_index.is_some_and(|needed| needed <= replayed.index)
+                || replayed.next_ms.is_some_and(|next_ms| !is_in_future(next_ms));
+            histories.push(history);
+        }
+        // Archives of earlier releases have no watermarks that name the cluster.
+        while let Some(linked) = (0..shards.len()).find(|&one| {
+            let is_linked = |other: usize| {
+                shards[other].is_member && histories[one].shares_migration_with(&histories[other])
+            };
+            !shards[one].is_member && (0..shards.len()).any(is_linked)
+        }) {
+            shards[linked].is_member = true;
+        }
+        for (_, history) in shards.iter().zip(&mut histories).filter(|(shard, _)| !shard.is_member)
+        {
+            *history = SlotHistory::new(&[], 0);
+        }
+        Ok(histories)
+    }
+
+    /// Waits until running nodes have archived the target time. Returns whether any shard has become
+    /// worth replaying again.
+    async fn wait_for_archive(
+        &self,
+        shards: &mut [Shard],
+        histories: &[SlotHistory],
+        deadline: Instant,
+        progress: &mut Progress,
+    ) -> bool {
+        let (mut lagging, mut has_grown) = (BTreeMap::new(), false);
+        for (position, shard) in shards.iter().enumerate() {
+            let newest_ms = shard.newest_watermark_ms();
+            let is_recent = |time_ms: u64| time_ms.abs_diff(local_time_ms()) < CLOCK_SKEW_MAX_MS;
+            if !histories[position].is_complete
+                && shard.replayed().problem.is_none()
+                && newest_ms.is_some_and(is_recent)
+                && !is_in_future(self.until_ms)
+            {
+                lagging.insert(position, (newest_ms, Instant::now()));
+            }
+        }
+        while !lagging.is_empty() && Instant::now() < deadline {
+            progress.step("waiting for the nodes to archive their last entries");
+            sleep(POLL_INTERVAL).await;
+            lagging.retain(|position, (newest_ms, changed_at)| {
+                let shard = &mut shards[*position];
+                shard.read_watermarks(self.until_ms);
+                let segments = shard.archive.segments().unwrap_or_default();
+                let archived = segments.iter().map(|segment| segment.last).max();
+                let available = archived.unwrap_or(0).max(shard.replayed().index);
+                if shard.needed_index.is_some_and(|needed| needed <= available) {
+                    (shard.replayed, has_grown) = (None, true);
+                    return false;
+                }
+                let now_ms = shard.newest_watermark_ms();
+                if std::mem::replace(newest_ms, now_ms) != now_ms {
+                    *changed_at = Instant::now();
+                }
+                changed_at.elapsed() < WATERMARK_TIMEOUT
+            });
+        }
+        has_grown
+    }
+
+    /// Names the uncovered slots, and the problem of each shard that is known to have had some.
+    fn explain(&self, uncovered: &[SlotRange], shards: &[Shard], histories: &[SlotHistory]) -> String {
+        let slots = || uncovered.iter().flat_map(|(first, last)| *first..=*last).map(usize::from);
+        let mut reasons = Vec::new();
+        for (shard, history) in shards.iter().zip(histories) {
+            let replayed = shard.replayed();
+            let is_new_and_broken = shard.in_backup.is_none() && replayed.problem.is_some();
+            if !history.is_complete && (is_new_and_broken || slots().any(|it| history.holds(it))) {
+                reasons.push(format!("{}: {}", shard.archive.dir().display(), shard.problem()));
+            }
+        }
+        if reasons.is_empty() {
+            reasons.push(format!(
+                "they moved to a shard whose log is missing or incomplete in {}",
+                self.archive.display()
+            ));
+        }
+        format!(
+            "the archive does not cover slots {} up to {}: {}",
+            format_slots(uncovered),
+            utc::format(self.until_ms),
+            reasons.join("; ")
+        )
+    }
+
+    async fn replay_to(&self, shard: &Shard, index: u64) -> CliResult<PathBuf> {
+        let replayed = self.replay(shard, Some(index)).await?;
+        if replayed.index != index {
+            let dir = shard.archive.dir().display();
+            return Err(Failure::refused(format!("{dir}: the archive changed during the restore")));
+        }
+        Ok(replayed.file)
+    }
+
+    async fn replay(&self, shard: &Shard, last_index: Option<u64>) -> CliResult<Replayed> {
+        let file = &self.backup.manifest.shards[shard.in_backup.unwrap_or(0)].file;
+        let run = Command::new(&self.program)
+            .arg("--replay")
+            .args([&self.backup.dir.join(file), self.archive])
+            .arg(self.until_ms.to_string())
+            .arg(self.scratch.path().join(&shard.id))
+            .args(shard.in_backup.is_none().then(|| format!("shard={}", shard.id)))
+            .args(last_index.map(|index| format!("index={index}")))
+            .stdin(Stdio::null())
+            .kill_on_drop(true)
+            .output();
+        let program = self.program.display();
+        let output = run
+            .await
+            .map_err(|error| Failure::refused(format!("cannot run {program}: {error}")))?;
+        if !output.status.success() {
+            let stderr = String::from_utf8_lossy(&output.stderr);
+            return Err(Failure::refused(
+                match stderr.trim().trim_start_matches("quoris-node: ") {
+                    "" => format!("{program} --replay failed: {}", output.status),
+                    reason => reason.to_owned(),
+                },
+            ));
+        }
+        serde_json::from_slice(&output.stdout).map_err(|_| self.incompatible())
+    }
+
+    fn incompatible(&self) -> Failure {
+        let program = self.program.display();
+        Failure::refused(format!("{program} is not of the same release as cluster-cli"))
+    }
+}
+
+fn is_in_future(time_ms: u64) -> bool {
+    time_ms > local_time_ms() + CLOCK_SKEW_MAX_MS
+}
+
+impl Shard {
+    fn replayed(&self) -> &Replayed {
+        self.replayed.as_ref().expect("shards are replayed before they are evaluated")
+    }
+
+    fn watermarks(&self) -> impl Iterator<Item = Watermark> + use<> {
+        self.archive.watermarks().into_iter().flat_map(|file| file.marks)
+    }
+
+    fn newest_watermark_ms(&self) -> Option<u64> {
+        self.watermarks().map(|mark| mark.time_ms).max()
+    }
+
+    fn read_watermarks(&mut self, until_ms: u64) {
+        let covering = self.watermarks().filter(|mark| mark.time_ms > until_ms);
+        self.needed_index = covering.map(|mark| mark.index).chain(self.needed_index).min();
+    }
+
+    /// Why the shard is not complete.
+    fn problem(&self) -> String {
+        let Replayed { index, time_ms, next_ms, problem, .. } = self.replayed();
+        if let Some(error) = problem {
+            return error.clone();
+        }
+        if let Some(next_ms) = next_ms {
+            let time = utc::format(*next_ms);
+            return format!(
+                "the entry after {index} is dated {time}: the leader's clock was wrong"
+            );
+        }
+        if !self.archive.dir().is_dir() {
+            return "no such directory; is this the archive of another cluster?".to_owned();
+        }
+        let reached = self.watermarks().filter(|mark| mark.index <= *index);
+        let end_ms = reached.map(|mark| mark.time_ms).fold(*time_ms, u64::max).saturating_sub(1);
+        format!("the archive ends with entry {index} and is complete up to {}", utc::format(end_ms))
+    }
+}

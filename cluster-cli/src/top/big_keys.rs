@@ -1,0 +1,109 @@
+//! Finds the biggest keys of one shard with an incremental `SCAN`, on a follower if there is one.
+
+use std::{cmp::Reverse, time::Duration};
+
+use quoris_resp::{Reply, encode_command};
+use serde::Serialize;
+use tokio::{sync::mpsc::Sender, time::sleep};
+
+use crate::{
+    endpoint::Endpoint,
+    failure::CliResult,
+    connection::{Connection, DEFAULT_TIMEOUT, ReplyExt},
+};
+
+/// The pause between steps, which limits the scan to a few percent of the node's time.
+const STEP_DELAY: Duration = Duration::from_millis(50);
+/// The pause between complete scans.
+const RESCAN_DELAY: Duration = Duration::from_secs(30);
+const KEYS_PER_STEP: &str = "500";
+/// The number of biggest keys to keep.
+pub const BIG_KEYS_MAX: usize = 20;
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct BigKey {
+    /// The key's `MEMORY USAGE`.
+    pub bytes: u64,
+    /// The key's `TYPE`.
+    pub kind: String,
+    /// The key name, with unprintable characters escaped.
+    pub name: String,
+}
+
+/// The state of one scan.
+#[derive(Clone, Debug, Default)]
+pub struct BigKeyScan {
+    /// The fraction of the shard scanned, from 0 to 1.
+    pub fraction: f64,
+    /// The biggest keys so far, in descending size.
+    pub biggest: Vec<BigKey>,
+}
+
+/// A shard ID and the state of its scan.
+pub type ScanUpdate = (String, BigKeyScan);
+
+/// Scans repeatedly until the receiver is dropped or the node fails.
+pub async fn scan_loop(
+    shard: String,
+    address: Endpoint,
+    password: Option<String>,
+    out: Sender<ScanUpdate>,
+) -> CliResult {
+    let mut node = Connection::open(&address, password.as_deref()).await?;
+    node.call(&["READONLY"]).await?;
+    let mut is_first = true;
+    loop {
+        let mut scan = BigKeyScan::default();
+        let mut cursor = "0".to_owned();
+        let (mut seen, total) = (0, node.call(&["DBSIZE"]).await?.as_integer().unwrap_or(0));
+        loop {
+            let reply = node.call(&["SCAN", &cursor, "COUNT", KEYS_PER_STEP]).await?;
+            let [next, keys] = reply.items() else { return Ok(()) };
+            scan.measure(&mut node, keys.items()).await?;
+            cursor = next.text().unwrap_or_default();
+            let is_over = cursor == "0";
+            seen += keys.items().len();
+            scan.fraction = if is_over { 1.0 } else { (seen as f64 / total.max(1) as f64).min(0.99) };
+            // Keep showing the last complete scan until the next one finishes.
+            if (is_first || is_over) && out.send((shard.clone(), scan.clone())).await.is_err() {
+                return Ok(());
+            }
+            if is_over {
+                break;
+            }
+            sleep(STEP_DELAY).await;
+        }
+        is_first = false;
+        sleep(RESCAN_DELAY).await;
+    }
+}
+
+impl BigKeyScan {
+    async fn measure(&mut self, node: &mut Connection, keys: &[Reply]) -> CliResult {
+        let keys: Vec<&[u8]> = keys.iter().filter_map(Reply::as_bytes).collect();
+        let ask = async |node: &mut Connection, command: &[&[u8]], keys: &[&[u8]]| {
+            let mut requests = Vec::new();
+            for key in keys {
+                encode_command(&mut requests, [command, &[*key]].concat().into_iter());
+            }
+            node.pipeline(&requests, keys.len(), DEFAULT_TIMEOUT).await
+        };
+        let sizes = ask(node, &[b"MEMORY", b"USAGE"], &keys).await?;
+        let smallest = if self.biggest.len() < BIG_KEYS_MAX { 0 } else { self.biggest[BIG_KEYS_MAX - 1].bytes };
+        let sizes = sizes.iter().map(|size| size.as_integer().unwrap_or(0) as u64);
+        let mut big: Vec<(u64, &[u8])> =
+            sizes.zip(keys).filter(|(bytes, _)| *bytes > smallest).collect();
+        big.sort_by_key(|(bytes, _)| Reverse(*bytes));
+        big.truncate(BIG_KEYS_MAX);
+        let names: Vec<&[u8]> = big.iter().map(|(_, key)| *key).collect();
+        let kinds = ask(node, &[b"TYPE"], &names).await?;
+        self.biggest.extend(big.iter().zip(kinds).map(|((bytes, key), kind)| BigKey {
+            bytes: *bytes,
+            kind: kind.text().unwrap_or_default(),
+            name: String::from_utf8_lossy(key).escape_debug().collect(),
+        }));
+        self.biggest.sort_by_key(|key| Reverse(key.bytes));
+        self.biggest.truncate(BIG_KEYS_MAX);
+        Ok(())
+    }
+}

@@ -1,0 +1,77 @@
+//! Samples one node periodically over one connection, until the receiver is dropped. An
+//! unresponsive node delays only its own task.
+
+use std::time::Duration;
+
+use quoris_resp::Reply;
+use tokio::{
+    sync::mpsc::Sender,
+    time::{MissedTickBehavior, interval},
+};
+
+use super::latency::Histogram;
+use crate::{
+    address::Address,
+    endpoint::Endpoint,
+    failure::CliResult,
+    reshard::measure,
+    diagnostics::{NodeReport, query_report},
+    connection::Connection,
+};
+
+/// Fetches the candidates for hot slots: those with the most CPU time since the node started.
+const HOTTEST: [&str; 7] = ["CLUSTER", "SLOT-STATS", "ORDERBY", "CPU-USEC", "LIMIT", "100", "DESC"];
+
+/// One node's statistics at one point in time.
+#[derive(Clone, Debug)]
+pub struct Sample {
+    pub report: NodeReport,
+    /// The cumulative command latencies since the node started.
+    pub latency: Histogram,
+    /// The cumulative CPU time per slot in microseconds, if the node collects it.
+    pub slots: Option<Vec<(u16, u64)>>,
+}
+
+/// A node's address with its sample or the error.
+pub type SampleResult = (Address, Result<Sample, String>);
+
+/// Sends one sample per interval to `out`.
+pub async fn sample_loop(
+    address: Endpoint,
+    password: Option<String>,
+    every: Duration,
+    out: Sender<SampleResult>,
+) {
+    let mut periods = interval(every);
+    periods.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut connection = None;
+    loop {
+        periods.tick().await;
+        let sample = take_sample(&mut connection, &address, password.as_deref()).await;
+        let sample = sample.map_err(|failure| {
+            connection = None;
+            failure.to_string()
+        });
+        if out.send((address.address().clone(), sample)).await.is_err() {
+            return;
+        }
+    }
+}
+
+async fn take_sample(
+    connection: &mut Option<Connection>,
+    address: &Endpoint,
+    password: Option<&str>,
+) -> CliResult<Sample> {
+    let node = match connection {
+        Some(node) => node,
+        None => connection.insert(Connection::open(address, password).await?),
+    };
+    let report = query_report(node, address).await?;
+    let latency = Histogram::read(&node.call_raw(&["LATENCY", "HISTOGRAM"]).await?);
+    let slots = match node.call_raw(&HOTTEST).await? {
+        Reply::Error(_) => None,
+        reply => measure::parse_slot_stats(&reply, "cpu-usec"),
+    };
+    Ok(Sample { report, latency, slots })
+}

@@ -1,0 +1,107 @@
+//! Simulated slot migrations, which only edit the fake cluster's plan.
+
+use quoris_topology::{Plan, ShardId, Slot, SlotRange};
+
+/// A job of a fake cluster.
+#[derive(Clone, Debug)]
+pub struct FakeJob {
+    pub id: String,
+    slots: Vec<SlotRange>,
+    from: ShardId,
+    to: ShardId,
+    state: &'static str,
+    keys_sent: u64,
+}
+
+const KEYS: u64 = 100;
+
+impl FakeJob {
+    /// Parses `SLOTSRANGE first last … NODE id …` into one job per target, with IDs starting at
+    /// `number`.
+    pub fn read(words: &[&str], plan: &Plan, number: usize) -> Vec<Self> {
+        let mut jobs = Vec::new();
+        for block in words.split(|word| *word == "SLOTSRANGE").skip(1) {
+            let [bounds @ .., "NODE", node] = block else { panic!("unexpected arguments {words:?}") };
+            let node = plan.node(node.parse().expect("an id")).expect("a node of the cluster");
+            let slot = |word: &str| word.parse::<u16>().expect("a slot");
+            let (bounds, []) = bounds.as_chunks::<2>() else { panic!("half a range in {words:?}") };
+            let slots: Vec<SlotRange> = bounds
+                .iter()
+                .map(|[first, last]| SlotRange::new(slot(first), slot(last)).expect("a range"))
+                .collect();
+            let first = slots[0].start();
+            let owns = |slots: &[SlotRange], slot| slots.iter().any(|range| range.contains(slot));
+            let from = plan.shards.iter().find(|shard| owns(&shard.slots, first));
+            jobs.push(Self {
+                id: format!("{:040x}", number + jobs.len()),
+                slots,
+                from: from.expect("every slot has an owner").id,
+                to: node.shard,
+                state: "streaming",
+                keys_sent: 0,
+            });
+        }
+        jobs
+    }
+
+    /// Advances the job by one step. Returns `true` when this step completes it.
+    pub fn advance(&mut self) -> bool {
+        if self.state != "streaming" {
+            return false;
+        }
+        self.keys_sent += KEYS / 5;
+        if self.keys_sent < KEYS {
+            return false;
+        }
+        self.state = "moved";
+        true
+    }
+
+    /// Applies a `CLUSTER MIGRATION` subcommand.
+    pub fn apply(&mut self, verb: &str) {
+        self.state = match verb {
+            "PAUSE" => "paused",
+            "RESUME" => "streaming",
+            "CANCEL" => "cancelled",
+            _ => panic!("unexpected subcommand {verb}"),
+        };
+    }
+
+    /// Returns the job's fields in `CLUSTER MIGRATION STATUS`.
+    pub fn fields(&self) -> Vec<(&'static str, String)> {
+        let slots: Vec<String> = self.slots.iter().map(ToString::to_string).collect();
+        vec![
+            ("id", self.id.clone()),
+            ("slots", slots.join(" ")),
+            ("source", self.from.to_string()),
+            ("dest", self.to.to_string()),
+            ("state", self.state.into()),
+            ("attempt", "1".into()),
+            ("keys_total", KEYS.to_string()),
+            ("keys_sent", self.keys_sent.to_string()),
+            ("bytes_sent", (self.keys_sent * 1000).to_string()),
+            ("bytes_per_second", "1000".into()),
+        ]
+    }
+}
+
+/// Transfers the job's slots to its target in the plan.
+pub fn transfer_slots(plan: &mut Plan, job: &FakeJob) {
+    for shard in &mut plan.shards {
+        let moves = |slot: Slot| job.slots.iter().any(|range| range.contains(slot));
+        let mut slots: Vec<u16> = shard
+            .slots
+            .iter()
+            .flat_map(|range| range.slots())
+            .filter(|slot| !moves(*slot))
+            .map(Slot::get)
+            .collect();
+        if shard.id == job.to {
+            slots.extend(job.slots.iter().flat_map(|range| range.slots()).map(Slot::get));
+            slots.sort_unstable();
+        }
+        let runs = slots.chunk_by(|one, next| one + 1 == *next);
+        let range = |run: &[u16]| SlotRange::new(run[0], run[run.len() - 1]).expect("they ascend");
+        shard.slots = runs.map(range).collect();
+    }
+}

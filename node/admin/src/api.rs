@@ -1,0 +1,377 @@
+//! The dashboard's JSON API. Commands run with the permissions of the logged-in user.
+//!
+//! | request | purpose |
+//! |---|---|
+//! | `POST /api/login` | takes `{"user", "password"}`, or `{}` if none is needed; returns `{"session", "user"}` |
+//! | `POST /api/logout` | ends the session |
+//! | `POST /api/run` | runs commands on cluster nodes; see [`RunRequest`] |
+//! | `POST /api/survey` | returns the cluster status and diagnostics |
+//! | `POST /api/directives` | returns the configuration reference |
+//!
+//! A local node is reached through an in-memory connection that carries the browser's address, so
+//! the node itself enforces protected mode, passwords and ACLs. Remote nodes are reached over TCP
+//! like any client would. The browser identifies nodes only by ID, never by address, so the API
+//! cannot be used to reach other servers.
+//!
+//! The session token travels in a header that only the dashboard page can set. There are no cookies
+//! or other credentials that a browser would attach to a cross-site request; [`crate::csrf`] has
+//! the remaining checks.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use hyper::StatusCode;
+use quoris_config::reference;
+use quoris_config::table::GROUPS;
+use quoris_gateway::metrics::Member;
+use quoris_resp::Reply;
+use quoris_survey::COMMANDS;
+use quoris_survey::address::Address;
+use quoris_survey::json::status_json;
+use quoris_survey::endpoint::{Endpoint, Identity};
+use quoris_survey::job::{self, STATUS_COMMAND};
+use quoris_survey::status::{NodeReport, ClusterStatus};
+use serde::{Deserialize, Serialize, Serializer};
+use serde_json::json;
+use tokio::sync::Semaphore;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, timeout};
+
+use crate::node_registry::NodeRegistry;
+use crate::csrf;
+use crate::json::Json;
+use crate::resp_client::{Command, Credentials, Route, ClientError, run_commands};
+
+const SESSION_IDLE_TIMEOUT: Duration = Duration::from_hours(1);
+/// A login beyond this limit evicts the least recently used session.
+const SESSIONS_MAX: usize = 256;
+/// Command timeout if the request does not specify one.
+const DEFAULT_TIMEOUT_MS: u64 = 5_000;
+/// Timeout for the status query, which the dashboard displays live.
+const STATUS_TIMEOUT_MS: u64 = 3_000;
+const TIMEOUT_MS_MAX: u64 = 60_000;
+
+/// A source of cryptographically secure random bytes.
+pub(crate) type TokenSource = fn() -> [u8; 20];
+
+/// Dashboard sessions and the means to reach nodes.
+pub(crate) struct Api {
+    registry: NodeRegistry,
+    token_source: TokenSource,
+    sessions: Mutex<BTreeMap<String, Session>>,
+    /// Limits the TCP connections to other nodes.
+    outbound: Semaphore,
+}
+
+struct Session {
+    credentials: Credentials,
+    last_used: Instant,
+}
+
+/// An HTTP status and a JSON body.
+pub(crate) type ApiResponse = (StatusCode, Vec<u8>);
+
+#[derive(Deserialize)]
+struct Login {
+    user: Option<String>,
+    password: Option<String>,
+}
+
+/// The body of `POST /api/run`.
+#[derive(Deserialize)]
+pub(crate) struct RunRequest {
+    /// Target node IDs. Empty selects one local node, and `["*"]` all nodes of the cluster.
+    #[serde(default)]
+    nodes: Vec<String>,
+    commands: Vec<Command>,
+    /// Timeout per node, in milliseconds.
+    #[serde(default)]
+    patience_ms: Option<u64>,
+}
+
+/// One node's replies, or the reason why it gave none.
+#[derive(Serialize)]
+struct NodeReplies {
+    id: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    error: Option<String>,
+    #[serde(serialize_with = "as_json")]
+    replies: Vec<Reply>,
+}
+
+#[expect(clippy::ptr_arg, reason = "serde passes a reference to the field")]
+fn as_json<S: Serializer>(replies: &Vec<Reply>, serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.collect_seq(replies.iter().map(Json))
+}
+
+impl Api {
+    pub(crate) fn new(registry: NodeRegistry, token_source: TokenSource, outbound: usize) -> Self {
+        Api { registry, token_source, sessions: Mutex::default(), outbound: Semaphore::new(outbound) }
+    }
+
+    fn sessions(&self) -> std::sync::MutexGuard<'_, BTreeMap<String, Session>> {
+        self.sessions.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Creates a session if a local node accepts the credentials.
+    pub(crate) async fn login(&self, body: &[u8], peer: SocketAddr, host: Option<&str>) -> ApiResponse {
+        let Ok(Login { user, password }) = serde_json::from_slice(body) else { return malformed_request() };
+        let user = user.filter(|user| !user.is_empty());
+        let credentials =
+            password.map(|password| (user.unwrap_or_else(|| "default".to_owned()), password));
+        if let Err(refusal) = self.check_host(host, user_name(&credentials)).await {
+            return refusal;
+        }
+        let whoami = vec![vec!["ACL".to_owned(), "WHOAMI".to_owned()]];
+        let me = match self.run_locally(&credentials, peer, &whoami, DEFAULT_TIMEOUT_MS).await {
+            Ok(replies) => replies[0].as_str().unwrap_or_default().to_owned(),
+            Err(answer) => return answer,
+        };
+        let id = (self.token_source)().iter().map(|byte| format!("{byte:02x}")).collect::<String>();
+        let mut sessions = self.sessions();
+        sessions.retain(|_, session| session.last_used.elapsed() < SESSION_IDLE_TIMEOUT);
+        if sessions.len() >= SESSIONS_MAX {
+            let idlest = sessions.iter().min_by_key(|(_, session)| session.last_used);
+            let idlest = idlest.map(|(id, _)| id.clone());
+            idlest.and_then(|id| sessions.remove(&id));
+        }
+        sessions.insert(id.clone(), Session { credentials, last_used: Instant::now() });
+        json_response(&BTreeMap::from([("session", id), ("user", me)]))
+    }
+
+    pub(crate) fn logout(&self, session: &str) -> ApiResponse {
+        self.sessions().remove(session);
+        json_response(&())
+    }
+
+    /// The user name of a valid session.
+    pub(crate) fn user_of(&self, session: &str) -> Option<String> {
+        self.session_credentials(session).map(|credentials| user_name(&credentials).to_owned())
+    }
+
+    /// The DNS rebinding check for a request that was addressed to the name `host`.
+    pub(crate) async fn check_host(&self, host: Option<&str>, user: &str) -> Result<(), ApiResponse> {
+        let Some(host) = host else { return Ok(()) };
+        match self.registry.accepts_host(host, user).await {
+            Some(true) => Ok(()),
+            Some(false) => Err(error_response(StatusCode::FORBIDDEN, csrf::HOST_DENIED)),
+            None => Err(error_response(StatusCode::SERVICE_UNAVAILABLE, "This node is not responding.")),
+        }
+    }
+
+    /// Returns the session's credentials and resets its idle timer. `None` if it is unknown or
+    /// expired.
+    fn session_credentials(&self, session: &str) -> Option<Credentials> {
+        let mut sessions = self.sessions();
+        let session = sessions.get_mut(session).filter(|session| session.last_used.elapsed() < SESSION_IDLE_TIMEOUT)?;
+        session.last_used = Instant::now();
+        Some(session.credentials.clone())
+    }
+
+    /// Handles `POST /api/run`.
+    pub(crate) async fn run(
+        self: &Arc<Self>,
+        session: &str,
+        body: &[u8],
+        peer: SocketAddr,
+    ) -> ApiResponse {
+        let Some(credentials) = self.session_credentials(session) else { return session_expired() };
+        let Ok(RunRequest { nodes, commands, patience_ms }) = serde_json::from_slice(body) else {
+            return malformed_request();
+        };
+        if commands.is_empty() || commands.iter().any(Vec::is_empty) {
+            return malformed_request();
+        }
+        let time_limit = patience_ms.unwrap_or(DEFAULT_TIMEOUT_MS).min(TIMEOUT_MS_MAX);
+        if nodes.is_empty() {
+            return match self.run_locally(&credentials, peer, &commands, time_limit).await {
+                Ok(replies) => {
+                    let id = self.registry.running_ids().into_iter().next().unwrap_or_default();
+                    json_response(&[NodeReplies { id, error: None, replies }])
+                }
+                Err((StatusCode::UNAUTHORIZED, _)) => {
+                    self.sessions().remove(session);
+                    session_expired()
+                }
+                Err(answer) => answer,
+            };
+        }
+        let mut members = self.registry.members().await;
+        if nodes != ["*"] {
+            members.retain(|member| nodes.contains(&member.id));
+        }
+        json_response(&self.run_on_members(members, &credentials, peer, commands, time_limit).await)
+    }
+
+    /// Runs `commands` on all `members` concurrently.
+    async fn run_on_members(
+        self: &Arc<Self>,
+        members: Vec<Member>,
+        credentials: &Credentials,
+        peer: SocketAddr,
+        commands: Vec<Command>,
+        timeout_ms: u64,
+    ) -> Vec<NodeReplies> {
+        let commands = Arc::new(commands);
+        let mut asked = JoinSet::new();
+        for member in members {
+            let (api, credentials) = (Arc::clone(self), credentials.clone());
+            let commands = Arc::clone(&commands);
+            asked.spawn(async move {
+                let result = api.run_on_member(&member, &credentials, peer, &commands, timeout_ms).await;
+                let (replies, error) = match result {
+                    Ok(replies) => (replies, None),
+                    Err(error) => (Vec::new(), Some(error)),
+                };
+                NodeReplies { id: member.id, error, replies }
+            });
+        }
+        asked.join_all().await
+    }
+
+    /// Returns the cluster status in the format of `cluster-cli status --json`, plus the `INFO`
+    /// fields of every node that responds.
+    pub(crate) async fn cluster_status(self: &Arc<Self>, session: &str, peer: SocketAddr) -> ApiResponse {
+        let Some(credentials) = self.session_credentials(session) else { return session_expired() };
+        let members = self.registry.members().await;
+        let to_args = |command: &[&str]| command.iter().map(|word| (*word).to_owned()).collect();
+        let mut commands: Vec<Command> = COMMANDS.iter().map(|command| to_args(command)).collect();
+        commands.push(to_args(&STATUS_COMMAND));
+        let asked = Instant::now();
+        let results = self.run_on_members(members.clone(), &credentials, peer, commands, STATUS_TIMEOUT_MS).await;
+        let local_ids = self.registry.running_ids();
+        let is_auth_error = |text: &str| text.starts_with("WRONGPASS") || text.starts_with("NOAUTH");
+        let is_logged_out = |it: &NodeReplies| local_ids.contains(&it.id) && it.error.as_deref().is_some_and(is_auth_error);
+        if results.iter().any(is_logged_out) {
+            self.sessions().remove(session);
+            return session_expired();
+        }
+        let (mut reports, mut jobs) = (BTreeMap::new(), Vec::new());
+        for mut it in results {
+            let migrations = it.replies.pop().and_then(|reply| job::parse_jobs(&reply).ok());
+            jobs = migrations.filter(|migrations| migrations.len() > jobs.len()).unwrap_or(jobs);
+            let member = members.iter().find(|member| member.id == it.id);
+            let report = match it.error {
+                Some(error) => Err(error),
+                None => parse_report(&it.replies, member, asked),
+            };
+            reports.insert(it.id, report);
+        }
+        let first = local_ids.iter().chain(reports.keys()).find(|id| {
+            reports.get(*id).is_some_and(|report: &Result<NodeReport, String>| report.is_ok())
+        });
+        let Some(first) = first.cloned() else {
+            let error = reports.into_values().find_map(Result::err);
+            let text = error.unwrap_or_else(|| "No node is running in this process.".to_owned());
+            return error_response(StatusCode::SERVICE_UNAVAILABLE, &text);
+        };
+        let survey = ClusterStatus::from_reports(&first, reports);
+        let mut document = status_json(&survey, &jobs);
+        let info = survey.reports().map(|report| (&report.id, &report.server_info));
+        document["info"] = info.map(|(id, info)| (id.clone(), json!(info))).collect();
+        document["here"] = json!(first);
+        json_response(&document)
+    }
+
+    /// Runs `commands` on the first local node that accepts a connection.
+    async fn run_locally(
+        &self,
+        credentials: &Credentials,
+        peer: SocketAddr,
+        commands: &[Command],
+        timeout_ms: u64,
+    ) -> Result<Vec<Reply>, ApiResponse> {
+        let stream = self.registry.running_ids().iter().find_map(|id| self.registry.connect(id, peer));
+        let Some(stream) = stream else {
+            return Err(error_response(StatusCode::SERVICE_UNAVAILABLE, "No node is running in this process."));
+        };
+        let result = run_commands(Route::Local(stream), credentials, commands);
+        match timeout(Duration::from_millis(timeout_ms), result).await {
+            Ok(Ok(replies)) => Ok(replies),
+            Ok(Err(ClientError::Rejected(text))) if text.starts_with("DENIED") => {
+                Err(error_response(StatusCode::FORBIDDEN, &text))
+            }
+            Ok(Err(ClientError::Rejected(text))) => Err(error_response(StatusCode::UNAUTHORIZED, &text)),
+            Ok(Err(ClientError::Io(error))) => {
+                Err(error_response(StatusCode::SERVICE_UNAVAILABLE, &error.to_string()))
+            }
+            Err(_) => Err(error_response(StatusCode::SERVICE_UNAVAILABLE, "This node is not responding.")),
+        }
+    }
+
+    /// Runs `commands` on one member. The error is a message for the dashboard.
+    async fn run_on_member(
+        &self,
+        member: &Member,
+        credentials: &Credentials,
+        peer: SocketAddr,
+        commands: &[Command],
+        timeout_ms: u64,
+    ) -> Result<Vec<Reply>, String> {
+        let time_limit = Duration::from_millis(timeout_ms);
+        let result = if let Some(stream) = self.registry.connect(&member.id, peer) {
+            timeout(time_limit, run_commands(Route::Local(stream), credentials, commands)).await
+        } else {
+            let address = member.address.as_deref();
+            let address =
+                address.ok_or("the node only accepts TLS clients; open its own dashboard")?;
+            let permit = timeout(time_limit, self.outbound.acquire()).await;
+            let _permit = permit.map_err(|_| "too many concurrent dashboard requests")?;
+            let Member { id, cluster, shard, .. } = member.clone();
+            let member = Endpoint::member(address.parse()?, Identity { cluster, shard, node: id });
+            timeout(time_limit, run_commands(Route::Remote(&member), credentials, commands)).await
+        };
+        match result {
+            Ok(Ok(replies)) => Ok(replies),
+            Ok(Err(ClientError::Rejected(text))) => Err(text),
+            Ok(Err(ClientError::Io(error))) => Err(format!("the connection failed: {error}")),
+            Err(_) => Err("the node is not responding".to_owned()),
+        }
+    }
+
+    /// Returns every directive with its reference documentation.
+    pub(crate) fn directives(&self, session: &str) -> ApiResponse {
+        if self.session_credentials(session).is_none() {
+            return session_expired();
+        }
+        let of_group = |group: &quoris_config::table::Group| {
+            let directives = group.directives.iter();
+            let results = directives
+                .map(|it| (it.name, reference::cells(it), it.is_node_local))
+                .collect::<Vec<_>>();
+            (group.title, results)
+        };
+        json_response(&GROUPS.iter().map(of_group).collect::<Vec<_>>())
+    }
+}
+
+/// Parses one node's replies to the status commands.
+fn parse_report(replies: &[Reply], member: Option<&Member>, asked: Instant) -> Result<NodeReport, String> {
+    let address = member.and_then(|member| member.address.as_deref()?.parse().ok());
+    let address = address.unwrap_or_else(|| Address::new("127.0.0.1", 0));
+    let report = NodeReport::parse(replies, &address, false, asked);
+    report.map_err(|unreadable| unreadable.to_string())
+}
+
+fn user_name(credentials: &Credentials) -> &str {
+    credentials.as_ref().map_or("default", |(user, _)| user)
+}
+
+fn json_response(value: &(impl Serialize + ?Sized)) -> ApiResponse {
+    (StatusCode::OK, serde_json::to_vec(value).expect("the value serializes to JSON"))
+}
+
+pub(crate) fn error_response(status: StatusCode, text: &str) -> ApiResponse {
+    let body = BTreeMap::from([("error", text)]);
+    (status, serde_json::to_vec(&body).expect("a string map serializes to JSON"))
+}
+
+fn malformed_request() -> ApiResponse {
+    error_response(StatusCode::BAD_REQUEST, "malformed request")
+}
+
+fn session_expired() -> ApiResponse {
+    error_response(StatusCode::UNAUTHORIZED, "the session has expired")
+}

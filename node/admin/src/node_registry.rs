@@ -1,0 +1,247 @@
+//! Registry of the nodes in this process, and the channel through which other threads query them.
+
+use std::collections::BTreeMap;
+use std::net::{IpAddr, SocketAddr};
+use std::rc::Rc;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use quoris_gateway::Gateway;
+use quoris_gateway::metrics::{Member, Sample};
+use quoris_survey::health::readiness;
+use tokio::io::{DuplexStream, duplex};
+use tokio::sync::{mpsc, oneshot};
+use tokio::time::timeout;
+
+/// Timeout for a query. A node answers between two iterations of its event loop.
+const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Shorter timeout for a query that another node can answer instead.
+const FALLBACK_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// Buffer size of an in-memory client connection, per direction.
+const STREAM_BYTES: usize = 64 << 10;
+
+/// Capacity of a node's queue. Far above the number of admin connections, so that a flood of requests
+/// does not fill the queue of a healthy node and fail its readiness probe.
+const QUERIES_MAX: usize = 4096;
+
+/// A request to a node thread.
+enum NodeQuery {
+    Metrics {
+        /// `None` for requests from the process itself, which need no authorization.
+        requester: Option<Requester>,
+        answer: oneshot::Sender<Result<Vec<Sample>, Denied>>,
+    },
+    AcceptsHost {
+        host: String,
+        user: String,
+        answer: oneshot::Sender<bool>,
+    },
+    Readiness {
+        with_topology: bool,
+        answer: oneshot::Sender<Result<(), String>>,
+    },
+    Members {
+        answer: oneshot::Sender<Vec<Member>>,
+    },
+    /// Serve `stream` as a client connection from `peer`.
+    Client {
+        stream: DuplexStream,
+        peer: SocketAddr,
+    },
+}
+
+/// The origin and credentials of an HTTP request.
+#[derive(Clone, Debug)]
+pub(crate) struct Requester {
+    pub(crate) peer: IpAddr,
+    /// The DNS name that the request was addressed to, if any.
+    pub(crate) host: Option<String>,
+    /// User name and password, if the request has any.
+    pub(crate) credentials: Option<(String, String)>,
+}
+
+/// Why a node rejects a metrics request.
+pub(crate) enum Denied {
+    Credentials,
+    Host,
+}
+
+impl Requester {
+    fn authorize(&self, gateway: &Gateway) -> Result<(), Denied> {
+        let credentials = self.credentials.as_ref().map(|(user, pass)| (&**user, &**pass));
+        if !gateway.may_read_metrics(self.peer, credentials) {
+            return Err(Denied::Credentials);
+        }
+        let user = credentials.map_or("default", |(user, _)| user);
+        match &self.host {
+            Some(host) if !gateway.accepts_host(host, user) => Err(Denied::Host),
+            _ => Ok(()),
+        }
+    }
+}
+
+/// The result of querying a node from another thread.
+pub(crate) enum NodeStatus<T> {
+    Responded(T),
+    /// The node is starting or has stopped.
+    NotRunning,
+    /// The node thread is busy or hung.
+    Unresponsive,
+}
+
+/// The nodes of a process, indexed by port. Cheap to clone.
+#[derive(Clone, Default)]
+pub struct NodeRegistry(Arc<Mutex<Nodes>>);
+
+type Nodes = BTreeMap<u16, Option<RunningNode>>;
+
+#[derive(Clone)]
+struct RunningNode {
+    /// 40 hex digits.
+    id: String,
+    queries: mpsc::Sender<NodeQuery>,
+}
+
+/// A node's entry in the [`NodeRegistry`]. Dropping it marks the node as not running.
+pub struct Registration {
+    registry: NodeRegistry,
+    port: u16,
+    queries: mpsc::Receiver<NodeQuery>,
+}
+
+impl NodeRegistry {
+    /// Creates a registry for the nodes on `ports`, none of which is running yet.
+    pub fn new(ports: impl IntoIterator<Item = u16>) -> Self {
+        let registry = Self::default();
+        registry.nodes().extend(ports.into_iter().map(|port| (port, None)));
+        registry
+    }
+
+    fn nodes(&self) -> std::sync::MutexGuard<'_, Nodes> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Marks the node on `port` as running under the node ID `id`.
+    pub fn register(&self, port: u16, id: String) -> Registration {
+        let (sender, queries) = mpsc::channel(QUERIES_MAX);
+        self.nodes().insert(port, Some(RunningNode { id, queries: sender }));
+        Registration { registry: self.clone(), port, queries }
+    }
+
+    pub(crate) fn running_ids(&self) -> Vec<String> {
+        self.nodes().values().flatten().map(|node| node.id.clone()).collect()
+    }
+
+    /// Returns the cluster's members according to the first local node that responds in time.
+    pub(crate) async fn members(&self) -> Vec<Member> {
+        let nodes: Vec<_> = self.nodes().values().flatten().cloned().collect();
+        for node in nodes {
+            let (answer, response_rx) = oneshot::channel();
+            if node.queries.try_send(NodeQuery::Members { answer }).is_ok()
+                && let Ok(Ok(members)) = timeout(FALLBACK_TIMEOUT, response_rx).await
+            {
+                return members;
+            }
+        }
+        Vec::new()
+    }
+
+    /// Calls [`Gateway::accepts_host`] on the first running node. Returns `None` if it does not
+    /// respond.
+    pub(crate) async fn accepts_host(&self, host: &str, user: &str) -> Option<bool> {
+        let node = self.nodes().values().flatten().next().cloned()?;
+        let (answer, response_rx) = oneshot::channel();
+        let query = NodeQuery::AcceptsHost { host: host.into(), user: user.into(), answer };
+        node.queries.try_send(query).ok()?;
+        timeout(QUERY_TIMEOUT, response_rx).await.ok()?.ok()
+    }
+
+    /// Opens an in-memory connection to a local node on behalf of a client at `peer`. Returns
+    /// `None` if the node is not running or its queue is full.
+    pub(crate) fn connect(&self, id: &str, peer: SocketAddr) -> Option<DuplexStream> {
+        let node = self.nodes().values().flatten().find(|node| node.id == id).cloned()?;
+        let (ours, stream) = duplex(STREAM_BYTES);
+        node.queries.try_send(NodeQuery::Client { stream, peer }).ok().map(|()| ours)
+    }
+
+    /// Returns the metrics of every node, or an error for each node that denies the requester
+    /// access. Without a requester, authorization is skipped.
+    pub(crate) async fn metrics(
+        &self,
+        requester: Option<&Requester>,
+    ) -> Vec<(u16, NodeStatus<Result<Vec<Sample>, Denied>>)> {
+        self.query_all(|answer| NodeQuery::Metrics { requester: requester.cloned(), answer }).await
+    }
+
+    /// Returns the [`readiness`] of every node.
+    pub(crate) async fn readiness(
+        &self,
+        with_topology: bool,
+    ) -> Vec<(u16, NodeStatus<Result<(), String>>)> {
+        self.query_all(|answer| NodeQuery::Readiness { with_topology, answer }).await
+    }
+
+    async fn query_all<T>(
+        &self,
+        query: impl Fn(oneshot::Sender<T>) -> NodeQuery,
+    ) -> Vec<(u16, NodeStatus<T>)> {
+        let nodes: Vec<_> = self.nodes().iter().map(|(port, node)| (*port, node.clone())).collect();
+        // Send all queries before awaiting the first response.
+        let sent = nodes.into_iter().map(|(port, node)| {
+            let (answer, response_rx) = oneshot::channel();
+            let is_sent = node.map(|node| node.queries.try_send(query(answer)).is_ok());
+            (port, is_sent, response_rx)
+        });
+        let sent: Vec<_> = sent.collect();
+        let mut statuses = Vec::new();
+        for (port, is_sent, response_rx) in sent {
+            let status = match is_sent {
+                None => NodeStatus::NotRunning,
+                Some(false) => NodeStatus::Unresponsive,
+                Some(true) => match timeout(QUERY_TIMEOUT, response_rx).await {
+                    Ok(Ok(answer)) => NodeStatus::Responded(answer),
+                    Ok(Err(_)) => NodeStatus::NotRunning,
+                    Err(_) => NodeStatus::Unresponsive,
+                },
+            };
+            statuses.push((port, status));
+        }
+        statuses
+    }
+}
+
+impl Registration {
+    /// Serves queries until dropped. Must run on the node thread.
+    pub async fn serve_queries(mut self, gateway: Rc<Gateway>) {
+        while let Some(query) = self.queries.recv().await {
+            // The requester may have timed out, so send errors are ignored.
+            match query {
+                NodeQuery::Metrics { requester: by, answer } => {
+                    if !answer.is_closed() {
+                        let authorized = by.map_or(Ok(()), |requester| requester.authorize(&gateway));
+                        let _ = answer.send(authorized.map(|()| gateway.metrics()));
+                    }
+                }
+                NodeQuery::AcceptsHost { host, user, answer } => {
+                    let _ = answer.send(gateway.accepts_host(&host, &user));
+                }
+                NodeQuery::Readiness { with_topology, answer } => {
+                    let id = &gateway.identity.node;
+                    let _ = answer.send(readiness(id, &gateway.health(), with_topology));
+                }
+                NodeQuery::Members { answer } => {
+                    let _ = answer.send(gateway.members());
+                }
+                NodeQuery::Client { stream, peer } => gateway.admit(stream, peer),
+            }
+        }
+    }
+}
+
+impl Drop for Registration {
+    fn drop(&mut self) {
+        self.registry.nodes().insert(self.port, None);
+    }
+}

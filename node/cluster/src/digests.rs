@@ -1,0 +1,189 @@
+//! Detects replica divergence by comparing the state digests of this shard's members.
+//!
+//! Each replica sends its latest [`DigestReport`] in its pings and does the comparison itself. The
+//! digest that a quorum of voters reports is taken as correct. Without such a quorum, as in any
+//! disagreement between two voters, the faulty replica cannot be identified and an operator has to
+//! decide.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use quoris_consensus::RaftId;
+use quoris_world::event_log::{Event, EventNode};
+use serde::{Deserialize, Serialize};
+
+use super::Cluster;
+
+/// The digest of a replica's state at one log index.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct DigestReport {
+    index: u64,
+    /// 32 hex digits.
+    digest: String,
+}
+
+/// The last report of each replica.
+#[derive(Debug, Default)]
+pub(super) struct DigestReports(BTreeMap<RaftId, DigestReport>);
+
+/// The result of comparing the digests reported for one log index.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct DigestComparison {
+    /// The log index; 0 if there are no reports.
+    pub index: u64,
+    /// Replicas whose digest matches the quorum's.
+    pub matching: Vec<RaftId>,
+    /// Replicas whose digest differs from the quorum's.
+    pub diverged: Vec<RaftId>,
+    /// Replicas that disagree while no digest has a quorum.
+    pub undecided: Vec<RaftId>,
+}
+
+impl DigestReports {
+    /// Replaces a replica's report. A replica that has restarted reports `None`.
+    fn update(&mut self, from: RaftId, report: Option<DigestReport>) {
+        match report {
+            Some(report) => self.0.insert(from, report),
+            None => self.0.remove(&from),
+        };
+    }
+
+    /// Compares the members' reports at the index that `me` reported, or else at the highest index.
+    fn compare(
+        &self,
+        me: RaftId,
+        voters: &BTreeSet<RaftId>,
+        learners: &BTreeSet<RaftId>,
+    ) -> DigestComparison {
+        let is_member = |id: &RaftId| voters.contains(id) || learners.contains(id);
+        let last = self.0.values().map(|report| report.index).max();
+        let Some(index) = self.0.get(&me).map(|report| report.index).or(last) else {
+            return DigestComparison::default();
+        };
+        let mut by_digest: BTreeMap<&str, Vec<RaftId>> = BTreeMap::new();
+        for (id, report) in &self.0 {
+            if report.index == index && is_member(id) {
+                by_digest.entry(&report.digest).or_default().push(*id);
+            }
+        }
+        let is_majority = |of: &&Vec<RaftId>| {
+            of.iter().filter(|id| voters.contains(id)).count() * 2 > voters.len()
+        };
+        let matching = by_digest.values().find(is_majority).cloned().unwrap_or_default();
+        let others = by_digest.values().flatten().filter(|id| !matching.contains(id)).copied();
+        let (mut diverged, mut undecided) = (Vec::new(), Vec::new());
+        if !matching.is_empty() {
+            diverged.extend(others);
+        } else if by_digest.len() > 1 {
+            undecided.extend(others);
+        }
+        DigestComparison { index, matching, diverged, undecided }
+    }
+}
+
+impl Cluster {
+    /// Records the digest of this node's state at `index`.
+    pub fn report_digest(&self, index: u64, digest: u128) {
+        let report = DigestReport { index, digest: format!("{digest:032x}") };
+        self.digests.borrow_mut().update(self.raft_id(), Some(report));
+    }
+
+    pub(super) fn own_digest(&self) -> Option<DigestReport> {
+        self.digests.borrow().0.get(&self.raft_id()).cloned()
+    }
+
+    /// Records the digest from a ping of another member of this shard.
+    pub(super) fn on_peer_digest(&self, from: RaftId, report: Option<DigestReport>) {
+        self.digests.borrow_mut().update(from, report);
+    }
+
+    /// Compares the digests currently known for this node's shard.
+    pub fn compare_digests(&self) -> DigestComparison {
+        let Some(group) = self.shard_group() else { return DigestComparison::default() };
+        let raft_state = group.watch();
+        let raft_state = raft_state.borrow();
+        let reports = self.digests.borrow();
+        reports.compare(self.raft_id(), &raft_state.voters, &raft_state.learners)
+    }
+
+    /// Writes a divergence to the event log.
+    pub fn record_divergence(&self, found: &DigestComparison) {
+        let topology = self.topology();
+        let parties = |nodes: &[RaftId]| {
+            nodes.iter().filter_map(|id| topology.node_by_raft_id(*id)).map(EventNode::of).collect()
+        };
+        let (diverged, undecided) = (parties(&found.diverged), parties(&found.undecided));
+        self.event_log.record(Event::ReplicasDiffer { index: found.index, wrong: diverged, at_odds: undecided });
+    }
+
+    /// Formats Raft IDs as comma-separated node IDs.
+    pub fn format_node_ids(&self, nodes: &[RaftId]) -> String {
+        let name = |id: &RaftId| match self.node_id(*id) {
+            Some(node) => node.to_string(),
+            None => format!("{id:016x}"),
+        };
+        nodes.iter().map(name).collect::<Vec<_>>().join(",")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn compare(me: RaftId, voters: RaftId, reports: &[(RaftId, u64, &str)]) -> DigestComparison {
+        let mut all = DigestReports::default();
+        for (from, index, digest) in reports {
+            all.update(*from, Some(DigestReport { index: *index, digest: (*digest).to_owned() }));
+        }
+        all.compare(me, &(1..=voters).collect(), &BTreeSet::from([9]))
+    }
+
+    /// Case name, number of voters, reports and expected result.
+    type Row = (&'static str, RaftId, &'static [(RaftId, u64, &'static str)], DigestComparison);
+
+    #[test]
+    fn digest_of_voter_quorum_wins() {
+        let found = |index, matching: &[RaftId], diverged: &[RaftId], undecided: &[RaftId]| DigestComparison {
+            index,
+            matching: matching.to_vec(),
+            diverged: diverged.to_vec(),
+            undecided: undecided.to_vec(),
+        };
+        let table: [Row; 10] = [
+            ("nothing is known", 3, &[], found(0, &[], &[], &[])),
+            ("one has reported", 3, &[(2, 7, "a")], found(7, &[], &[], &[])),
+            (
+                "all are equal",
+                3,
+                &[(1, 7, "a"), (2, 7, "a"), (3, 7, "a")],
+                found(7, &[1, 2, 3], &[], &[]),
+            ),
+            ("two are enough", 3, &[(2, 7, "a"), (3, 7, "a")], found(7, &[2, 3], &[], &[])),
+            (
+                "this one is wrong",
+                3,
+                &[(1, 7, "b"), (2, 7, "a"), (3, 7, "a")],
+                found(7, &[2, 3], &[1], &[]),
+            ),
+            ("not yet decided", 3, &[(1, 7, "b"), (2, 7, "a")], found(7, &[], &[], &[2, 1])),
+            ("two cannot decide", 2, &[(1, 7, "a"), (2, 7, "b")], found(7, &[], &[], &[1, 2])),
+            ("another entry", 3, &[(1, 7, "a"), (2, 8, "b"), (3, 8, "b")], found(7, &[], &[], &[])),
+            (
+                "a learner does not count towards the quorum",
+                3,
+                &[(1, 7, "a"), (2, 7, "b"), (9, 7, "a")],
+                found(7, &[], &[], &[1, 9, 2]),
+            ),
+            (
+                "non-members are ignored",
+                3,
+                &[(1, 7, "a"), (5, 7, "b"), (6, 7, "b")],
+                found(7, &[], &[], &[]),
+            ),
+        ];
+        for (case, voters, reports, expected) in table {
+            assert_eq!(compare(1, voters, reports), expected, "{case}");
+        }
+        let wrong_learner = compare(1, 2, &[(1, 7, "a"), (2, 7, "a"), (9, 7, "b")]);
+        assert_eq!(wrong_learner.diverged, [9]);
+    }
+}

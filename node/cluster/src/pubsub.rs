@@ -1,0 +1,32 @@
+//! Streams that carry pub/sub messages between nodes.
+
+use std::collections::BTreeMap;
+use std::io;
+
+use futures::Stream;
+use quoris_consensus::{InterestStream, RaftId};
+use quoris_proto::messages::Parcel;
+
+use super::Cluster;
+
+impl Cluster {
+    /// Maps each peer to whether it is in this node's shard.
+    pub fn pubsub_peers(&self) -> BTreeMap<RaftId, bool> {
+        let (topology, me) = (self.topology(), self.formation.me());
+        let home = topology.node(me).map(|node| node.shard);
+        let others = topology.nodes().filter(|node| node.id != me);
+        others.map(|node| (node.id.raft_id(), Some(node.shard) == home)).collect()
+    }
+
+    /// Opens a pub/sub stream to a peer, and returns the stream of that peer's subscriptions.
+    ///
+    /// # Errors
+    /// Returns an error if the peer is unreachable or rejects the stream.
+    pub async fn open_pubsub_stream(
+        &self,
+        peer: RaftId,
+        batches: impl Stream<Item = Parcel> + Send + 'static,
+    ) -> io::Result<InterestStream> {
+        self.peers().open_pubsub_stream((self.raft_id(), peer), &self.cluster_id(), batches).await
+    }
+}

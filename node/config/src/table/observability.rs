@@ -1,0 +1,98 @@
+//! Logs, statistics and notifications.
+
+use super::Group;
+use crate::checks;
+use crate::choices::{LogFormat, LogLevel};
+use crate::directive::{Directive, Kind, choice, flag, integer, special, text};
+
+pub(super) const GROUP: Group = Group {
+    title: "Logs and statistics",
+    introduction: "Logging, telemetry, slow logs, statistics and keyspace notifications.",
+    directives: DIRECTIVES,
+};
+
+const I64: (i64, i64) = (0, i64::MAX);
+
+const DIRECTIVES: &[Directive] = &[
+    choice("loglevel", LogLevel::WORDS, "notice", "Log verbosity."),
+    text("logfile", "", "File to append log messages to; empty for standard output.")
+        .immutable(),
+    choice("log-format", LogFormat::WORDS, "text", "Log format: human-readable text, or one JSON object per line.")
+        .immutable(),
+    text(
+        "otlp-endpoint",
+        "",
+        "URL of the OpenTelemetry collector that receives metrics, logs and traces over \
+         OTLP/HTTP, such as `http://localhost:4318`. Empty disables the export.",
+    )
+    .checked(checks::otlp_endpoint)
+    .immutable(),
+    integer(
+        "otlp-trace-one-in",
+        I64,
+        10_000,
+        "Trace sampling rate: one in this many writes is traced to `otlp-endpoint`. Commands \
+         slow enough for `SLOWLOG` are always traced. 0 traces only those.",
+    ),
+    integer(
+        "slowlog-log-slower-than",
+        (-1, i64::MAX),
+        10_000,
+        "Execution time in microseconds at which a command is recorded in `SLOWLOG`; 0 \
+         records all commands, -1 none.",
+    )
+    .alias("commandlog-execution-slower-than"),
+    integer("slowlog-max-len", I64, 128, "Maximum number of `SLOWLOG` entries.")
+        .alias("commandlog-slow-execution-max-len"),
+    integer(
+        "commandlog-request-larger-than",
+        (-1, i64::MAX),
+        1 << 20,
+        "Request size in bytes at which a command is recorded in `COMMANDLOG`; 0 records all \
+         commands, -1 none.",
+    ),
+    integer("commandlog-large-request-max-len", I64, 128, "Maximum number of large-request entries in `COMMANDLOG`."),
+    integer(
+        "commandlog-reply-larger-than",
+        (-1, i64::MAX),
+        1 << 20,
+        "Reply size in bytes at which a command is recorded in `COMMANDLOG`; 0 records all \
+         commands, -1 none.",
+    ),
+    integer(
+        "commandlog-large-reply-max-len",
+        I64,
+        128,
+        "Maximum number of large-reply entries in `COMMANDLOG`.",
+    ),
+    integer(
+        "latency-monitor-threshold",
+        I64,
+        0,
+        "Latency in milliseconds at which an event is recorded for `LATENCY`; 0 disables the \
+         monitor.",
+    ),
+    flag("latency-tracking", true, "Collect per-command latency histograms."),
+    special(
+        "cluster-slot-stats-enabled",
+        Kind::Choices { of: &["yes", "no", "cpu", "net", "mem"], default: "no" },
+        "Collect per-slot statistics for `CLUSTER SLOT-STATS`. Any value but `no` enables all of them.",
+    ),
+    special(
+        "latency-tracking-info-percentiles",
+        Kind::Words {
+            default: &["50", "99", "99.9"],
+            check: checks::percentiles,
+            accumulates: false,
+        },
+        "Percentiles reported by `INFO latencystats`.",
+    ),
+    integer("acllog-max-len", I64, 128, "Maximum number of `ACL LOG` entries."),
+    special(
+        "notify-keyspace-events",
+        Kind::KeyspaceEvents,
+        "Keyspace notifications to publish: `K`, `E` or both to select the channels, plus \
+         event classes from `g$lshzxetdmn`, or `A` for all but `m` and `n`. `o`, `c`, `a`, \
+         `S`, `T`, `I` and `V` are accepted but publish nothing.",
+    ),
+];

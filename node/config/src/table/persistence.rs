@@ -1,0 +1,130 @@
+//! Directives for the log, snapshots, archiving and replication with Redis.
+
+use super::Group;
+use crate::checks;
+use crate::choices::AppendFsync;
+use crate::directive::{Directive, choice, flag, integer, memory, text};
+
+pub(super) const GROUP: Group = Group {
+    title: "Persistence",
+    introduction: "Every write is appended to the shard's Raft log. Snapshots allow the log to be \
+     compacted.",
+    directives: DIRECTIVES,
+};
+
+const KIB: i64 = 1 << 10;
+const MIB: i64 = 1 << 20;
+const GIB: i64 = 1 << 30;
+
+const DIRECTIVES: &[Directive] = &[
+    text("dir", ".", "Data directory. Only one node can use it at a time.")
+        .checked(checks::directory)
+        .immutable()
+        .node_local(),
+    text(
+        "dbfilename",
+        "dump.rdb",
+        "Redis or Valkey RDB file in `dir` that a new node imports. Never written.",
+    )
+    .checked(checks::file_name)
+    .protected(),
+    flag(
+        "appendonly",
+        true,
+        "Which Redis data a new node loads: the AOF (`yes`) or the RDB file (`no`). If not set, the AOF if there is one, otherwise the RDB file. The node's own log is always on.",
+    ),
+    text("appendfilename", "appendonly.aof", "Name of the Redis AOF that a new node loads. Never written.")
+        .immutable(),
+    text("appenddirname", "appendonlydir", "Directory in `dir` that holds a multi-part Redis AOF. Never written.")
+        .immutable(),
+    flag(
+        "aof-load-truncated",
+        true,
+        "Load a Redis AOF whose last write or transaction is incomplete, without that write. With `no` the node refuses to start.",
+    ),
+    choice(
+        "appendfsync",
+        AppendFsync::WORDS,
+        "always",
+        "When the log is synced to disk: before each write is acknowledged (`always`), once \
+         per second (`everysec`), or when the operating system decides (`no`). Any value but \
+         `always` can lose acknowledged writes if a quorum of a shard loses power at the same \
+         time.",
+    ),
+    memory(
+        "aof-segment-size",
+        (16 * KIB, 4 * GIB),
+        64 * MIB,
+        "Size at which a new log segment is started.",
+    )
+    .immutable(),
+    memory(
+        "snapshot-log-bytes",
+        (MIB, i64::MAX),
+        256 * MIB,
+        "Log growth that triggers a snapshot. The threshold is raised to twice the size of \
+         the last snapshot if that is larger.",
+    ),
+    memory(
+        "repl-backlog-size",
+        (0, i64::MAX),
+        256 * MIB,
+        "Amount of log retained after a snapshot so that lagging replicas can catch up, or \
+         the size of the snapshot if that is larger. 0 retains nothing. Also sets the partial \
+         resync backlog for Redis replicas, capped at 16 MiB.",
+    ),
+    integer(
+        "repl-backlog-ttl",
+        (0, i64::MAX),
+        3600,
+        "Seconds for which the partial resync backlog is kept after the last Redis replica \
+         disconnects; 0 keeps it indefinitely.",
+    ),
+    integer(
+        "repl-ping-replica-period",
+        (1, i32::MAX as i64),
+        10,
+        "Interval in seconds between heartbeats sent to Redis replicas.",
+    )
+    .alias("repl-ping-slave-period"),
+    integer(
+        "repl-timeout",
+        (1, i32::MAX as i64),
+        60,
+        "Seconds after which an unresponsive Redis replica is disconnected.",
+    ),
+    text(
+        "archive-dir",
+        "",
+        "Existing directory to which the shard's log is archived for point-in-time recovery \
+         (`cluster-cli restore --until`). All nodes may share one directory. Empty disables \
+         archiving.",
+    )
+    .immutable(),
+    integer(
+        "archive-timeout",
+        (1, i32::MAX as i64),
+        60,
+        "Maximum time in seconds before a log entry is archived, even if there are too few \
+         entries to fill a file.",
+    )
+    .immutable(),
+    memory(
+        "archive-backlog-size",
+        (MIB, i64::MAX),
+        4 * GIB,
+        "Maximum amount of log retained while waiting to be archived. If the archive stays \
+         full or unavailable beyond this limit, it will have a gap.",
+    )
+    .immutable(),
+    flag(
+        "rdbcompression",
+        false,
+        "Compress long strings in snapshots. Unlike in Redis, this is off by default because \
+         compression runs on the node thread, where it costs three to four seconds per \
+         gigabyte.",
+    ),
+    text("masterauth", "", "Password for the upstream master set with `REPLICAOF`.").alias("primaryauth").sensitive(),
+    text("masterauth-file", "", "File that contains the value of `masterauth` on a single line.").immutable(),
+    text("masteruser", "", "ACL user for the upstream master; empty for the default user.").alias("primaryuser").sensitive(),
+];

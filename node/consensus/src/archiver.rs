@@ -1,0 +1,234 @@
+//! Archives a group's log for point-in-time recovery.
+//!
+//! Every member with a configured archive directory takes part, and several may share one
+//! directory. A member reads the end of the archive from the directory before it writes, so it
+//! continues where any other member stopped ([`Archive`]). The members' delays are staggered, with
+//! the followers first and the leader last, so normally one follower does all the work.
+//!
+//! Entries are archived when they fill a segment or when the oldest has waited for the maximum
+//! delay. File I/O runs off the node thread and reads the segment files without locking the log.
+
+use std::io;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use openraft::async_runtime::watch::WatchReceiver as _;
+use quoris_backoff::Backoff;
+use quoris_storage::{Archive, LogError, Watermarks};
+use tokio::sync::{Notify, watch};
+use tokio::time::{Instant, timeout};
+
+use crate::log::SegmentStore;
+use crate::types::{Raft, RaftId};
+use crate::env::Offload;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Upper bound of the backoff after a failure.
+const RETRY_MAX: Duration = Duration::from_mins(1);
+
+/// A member that has purged the next entries to archive waits this multiple of its usual delay for
+/// another member to archive them, before it leaves a gap.
+const GAP_DELAY_FACTOR: u32 = 10;
+
+/// Where and how a group's log is archived.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ArchiveOptions {
+    /// Root directory for the archives of all groups. It must exist.
+    pub dir: PathBuf,
+    /// How long an entry may remain unarchived. Each member multiplies it by one plus its rank.
+    pub max_delay: Duration,
+    /// Maximum bytes of unarchived log to retain. Beyond that, the log is purged anyway, which may
+    /// leave a gap in the archive.
+    pub backlog_bytes: u64,
+}
+
+/// Progress of log archiving, as known to this member.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct ArchiveStatus {
+    /// Index of the last archived entry.
+    pub last: Option<u64>,
+    /// Number of failed attempts since startup.
+    pub failures: u64,
+    /// Whether the most recent attempt failed.
+    pub is_failing: bool,
+}
+
+/// Publishes the archiver's status and accepts flush requests. Cheap to clone.
+#[derive(Clone, Debug)]
+pub(crate) struct ArchiveHandle {
+    progress: watch::Sender<ArchiveStatus>,
+    /// Entries up to this index are archived without delay.
+    flush_index: watch::Sender<Option<u64>>,
+    wakeup: Arc<Notify>,
+    archive: Archive,
+}
+
+impl ArchiveHandle {
+    pub(crate) fn new(archive: Archive) -> Self {
+        let (progress, flush_index, wakeup) = Default::default();
+        ArchiveHandle { progress, flush_index, wakeup, archive }
+    }
+
+    /// Archives the entries up to `index` now. Returns when they are archived or an attempt has failed.
+    pub(crate) async fn flush(&self, index: Option<u64>) {
+        let failures = self.status().failures;
+        self.flush_index.send_modify(|wanted| *wanted = index.max(*wanted));
+        if self.status().last < index {
+            self.wakeup.notify_one();
+        }
+        // `self` keeps the sender alive.
+        let _ = self.watch().wait_for(|now| now.last >= index || now.failures > failures).await;
+    }
+
+    pub(crate) async fn write_watermarks(
+        &self,
+        offload: Offload,
+        me: RaftId,
+        watermarks: Watermarks,
+    ) -> io::Result<()> {
+        let archive = self.archive.clone();
+        let write = move || archive.write_watermarks(&format!("{me:016x}"), &watermarks);
+        Ok(offload.run(write).await??)
+    }
+
+    pub(crate) fn status(&self) -> ArchiveStatus {
+        *self.progress.borrow()
+    }
+
+    pub(crate) fn watch(&self) -> watch::Receiver<ArchiveStatus> {
+        self.progress.subscribe()
+    }
+
+    fn advance_to(&self, last: Option<u64>) {
+        self.progress.send_if_modified(|now| {
+            let advanced = now.last < last;
+            now.last = now.last.max(last);
+            advanced
+        });
+    }
+
+    fn record_attempt(&self, is_failing: bool) {
+        self.progress.send_if_modified(|now| {
+            now.failures += u64::from(is_failing);
+            let changed = is_failing || now.is_failing;
+            now.is_failing = is_failing;
+            changed
+        });
+    }
+}
+
+/// The archiving task of one member.
+pub(crate) struct Archiver {
+    pub(crate) me: RaftId,
+    pub(crate) raft: Raft,
+    pub(crate) store: SegmentStore,
+    pub(crate) offload: Offload,
+    pub(crate) log_dir: PathBuf,
+    pub(crate) segment_bytes: u64,
+    pub(crate) options: ArchiveOptions,
+    pub(crate) handle: ArchiveHandle,
+}
+
+/// The time since which there have been unarchived entries.
+type PendingSince = Option<Instant>;
+
+impl Archiver {
+    /// Runs until the group stops.
+    pub(crate) async fn run(self, seed: u64) {
+        let (mut pending_since, mut backoff) = (None, Backoff::new(POLL_INTERVAL * 2, RETRY_MAX, seed));
+        while self.raft.metrics().borrow_watched().running_state.is_ok() {
+            let outcome = self.archive_due_entries(&mut pending_since).await;
+            self.handle.record_attempt(outcome.is_err());
+            let pause = match outcome {
+                Ok(()) => {
+                    backoff.reset();
+                    POLL_INTERVAL
+                }
+                Err(error) => {
+                    let pause = backoff.next_delay();
+                    tracing::warn!(%error, retry_in = ?pause, "failed to archive the log");
+                    pause
+                }
+            };
+            let _ = timeout(pause, self.handle.wakeup.notified()).await;
+        }
+    }
+
+    async fn archive_due_entries(&self, pending_since: &mut PendingSince) -> io::Result<()> {
+        let (applied, rank) = self.applied_and_rank();
+        let known = self.handle.status().last;
+        if applied <= known {
+            *pending_since = None;
+            return Ok(());
+        }
+        let since = *pending_since.get_or_insert_with(Instant::now);
+        let delay = self.options.max_delay * (1 + rank);
+        let flush_index = *self.handle.flush_index.borrow();
+        let is_due = |last| {
+            let enough = self.segment_bytes * u64::from(1 + rank);
+            last < flush_index
+                || since.elapsed() >= delay
+                || self.store.bytes_after(last) >= enough
+        };
+        if known.is_some() && !is_due(known) {
+            return Ok(());
+        }
+        let mut last = self.read_last_archived().await?;
+        if last > known && last >= flush_index {
+            // Another member has archived in the meantime.
+            *pending_since = None;
+            return Ok(());
+        }
+        while last < applied && is_due(last) {
+            let (from, upto) = (last.map_or(0, |last| last + 1), applied.unwrap_or(0));
+            let Some(range) = self.store.archive_range(from, upto, self.segment_bytes) else { break };
+            if last.is_some() && range.first > from {
+                if since.elapsed() < delay * GAP_DELAY_FACTOR {
+                    break;
+                }
+                tracing::warn!(first = from, last = range.first - 1, "entries are missing from the archive; take a new backup");
+            }
+            let (archive, log_dir, node) =
+                (self.handle.archive.clone(), self.log_dir.clone(), format!("{:016x}", self.me));
+            let (first, end) = (range.first, range.last);
+            let added = self.offload.run(move || archive.add(&log_dir, &range, &node)).await?;
+            match added {
+                // The log was purged while it was being read.
+                Err(LogError::OutOfOrder { .. } | LogError::Segment { .. })
+                    if self.store.purged() >= Some(first) =>
+                {
+                    break;
+                }
+                added => added?,
+            }
+            last = Some(end);
+            self.handle.advance_to(last);
+        }
+        if last >= applied {
+            *pending_since = None;
+        }
+        Ok(())
+    }
+
+    /// Reads the index of the last archived entry from the archive.
+    async fn read_last_archived(&self) -> io::Result<Option<u64>> {
+        let archive = self.handle.archive.clone();
+        let segments = self.offload.run(move || archive.segments()).await??;
+        let last = segments.iter().map(|segment| segment.last).max();
+        self.handle.advance_to(last);
+        Ok(last)
+    }
+
+    /// Returns the applied index and the number of members that archive before this one.
+    fn applied_and_rank(&self) -> (Option<u64>, u32) {
+        let metrics = self.raft.metrics();
+        let metrics = metrics.borrow_watched();
+        let leader = metrics.current_leader;
+        let followers = metrics.membership_config.voter_ids().filter(|id| Some(*id) != leader);
+        let is_before = |id: &RaftId| leader == Some(self.me) || *id < self.me;
+        let rank = followers.filter(is_before).count() as u32;
+        (metrics.last_applied.map(|applied| applied.index), rank)
+    }
+}

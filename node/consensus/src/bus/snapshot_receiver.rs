@@ -1,0 +1,170 @@
+//! Receives snapshots from other members.
+//!
+//! The bytes received before a connection breaks are kept. The leader, or a later leader with an
+//! identical file, resumes at that offset.
+
+use std::sync::{Arc, Mutex as Shared, PoisonError};
+
+use quoris_proto::raft as wire;
+use quoris_proto::raft::snapshot_chunk::Part;
+use quoris_storage::{PartialSnapshot, SnapshotError};
+use tokio::sync::Mutex;
+use tonic::{Status, Streaming};
+
+use crate::snapshot_store::{SnapshotData, SnapshotStore};
+
+/// Size limit for a snapshot that is held in memory.
+const IN_MEMORY_BYTES_MAX: u64 = 64 << 20;
+
+/// Size of one write to the disk.
+const WRITE_BYTES: usize = 1 << 20;
+
+/// Receives one snapshot at a time. Cheap to clone.
+#[derive(Clone)]
+pub(crate) struct SnapshotReceiver {
+    snapshots: SnapshotStore,
+    partial: Arc<Mutex<Option<Partial>>>,
+}
+
+/// A partially received file. A thread may still be writing to it after its connection has closed.
+#[derive(Clone)]
+struct Partial {
+    id: SnapshotId,
+    file: Arc<Shared<Option<PartialSnapshot>>>,
+}
+
+impl Partial {
+    /// Calls `f` with the locked file, which is `None` once it has been finished or abandoned.
+    fn with<T>(
+        &self,
+        f: impl FnOnce(&mut Option<PartialSnapshot>) -> Result<T, SnapshotError>,
+    ) -> Result<T, Status> {
+        let mut file = self.file.lock().unwrap_or_else(PoisonError::into_inner);
+        f(&mut file).map_err(|error| Status::internal(error.to_string()))
+    }
+
+    fn received(&self) -> u64 {
+        let received = self.with(|file| Ok(file.as_ref().map_or(0, PartialSnapshot::received)));
+        received.unwrap_or(0)
+    }
+}
+
+/// Identifies a snapshot, so that only a transfer of the same file is resumed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct SnapshotId {
+    last: Option<wire::LogId>,
+    total_bytes: u64,
+    checksum: u64,
+}
+
+impl SnapshotId {
+    fn of(header: &wire::SnapshotHeader) -> Self {
+        let wire::SnapshotHeader { last, total_bytes, checksum, .. } = *header;
+        Self { last, total_bytes, checksum }
+    }
+}
+
+impl SnapshotReceiver {
+    pub(crate) fn new(snapshots: SnapshotStore) -> Self {
+        Self { snapshots, partial: Arc::default() }
+    }
+
+    pub(super) fn store(&self) -> &SnapshotStore {
+        &self.snapshots
+    }
+
+    /// Returns how many bytes of this snapshot have been received. Waits for a transfer in progress
+    /// to end.
+    pub(super) async fn received(&self, header: &wire::SnapshotHeader) -> u64 {
+        let partial = self.partial.lock().await;
+        let same = partial.as_ref().filter(|partial| partial.id == SnapshotId::of(header));
+        same.map_or(0, Partial::received)
+    }
+
+    /// Receives the rest of a snapshot. A file is added to this node's snapshots.
+    pub(crate) async fn receive(
+        &self,
+        header: &wire::SnapshotHeader,
+        inbound: &mut Streaming<wire::SnapshotChunk>,
+    ) -> Result<SnapshotData, Status> {
+        let SnapshotStore::Files { snapshots, offload, .. } = &self.snapshots else {
+            return receive_in_memory(header, inbound).await;
+        };
+        let mut kept = self.partial.lock().await;
+        let of = SnapshotId::of(header);
+        let resumes = kept.as_ref().is_some_and(|partial| partial.id == of);
+        if !resumes || header.offset == 0 {
+            if let Some(before) = kept.take() {
+                before.with(|file| file.take().map_or(Ok(()), PartialSnapshot::abandon))?;
+            }
+            let file = snapshots.receive(of.checksum);
+            let file = file.map_err(|error| Status::internal(error.to_string()))?;
+            *kept = Some(Partial { id: of, file: Arc::new(Shared::new(Some(file))) });
+        }
+        let partial = kept.clone().expect("a partial file was just set");
+        let mut received = header.offset;
+        tracing::info!(total_bytes = of.total_bytes, offset = received, "receiving a snapshot");
+        loop {
+            let data = next_data(inbound).await?;
+            if data.is_empty() {
+                break;
+            }
+            let (partial, offset) = (partial.clone(), received);
+            received += data.len() as u64;
+            if received > of.total_bytes {
+                return Err(Status::invalid_argument("more bytes than announced"));
+            }
+            let write = move || {
+                partial.with(|file| file.as_mut().map_or(Ok(()), |file| file.write(offset, &data)))
+            };
+            offload.run(write).await??;
+        }
+        if received != of.total_bytes {
+            return Err(Status::aborted("fewer bytes than announced"));
+        }
+        *kept = None;
+        let finish = move || {
+            partial.with(|file| file.take().map(|file| file.finish(of.checksum)).transpose())
+        };
+        let file = offload.run(finish).await??;
+        file.map(SnapshotData::File).ok_or_else(|| Status::aborted("another transfer has finished the snapshot"))
+    }
+}
+
+/// Reads chunks until at least [`WRITE_BYTES`] have arrived or the stream ends. Empty at the end.
+async fn next_data(inbound: &mut Streaming<wire::SnapshotChunk>) -> Result<Vec<u8>, Status> {
+    let mut bytes = Vec::new();
+    while bytes.len() < WRITE_BYTES
+        && let Some(chunk) = inbound.message().await?
+    {
+        let Some(Part::Data(data)) = chunk.part else {
+            return Err(Status::invalid_argument("unexpected second snapshot header"));
+        };
+        bytes.extend_from_slice(&data);
+    }
+    Ok(bytes)
+}
+
+async fn receive_in_memory(
+    header: &wire::SnapshotHeader,
+    inbound: &mut Streaming<wire::SnapshotChunk>,
+) -> Result<SnapshotData, Status> {
+    if header.total_bytes > IN_MEMORY_BYTES_MAX {
+        return Err(Status::invalid_argument("the snapshot exceeds the size limit"));
+    }
+    let mut bytes = Vec::new();
+    loop {
+        let data = next_data(inbound).await?;
+        if data.is_empty() {
+            break;
+        }
+        bytes.extend_from_slice(&data);
+        if bytes.len() as u64 > header.total_bytes {
+            return Err(Status::invalid_argument("more bytes than announced"));
+        }
+    }
+    if bytes.len() as u64 != header.total_bytes {
+        return Err(Status::aborted("fewer bytes than announced"));
+    }
+    Ok(SnapshotData::Bytes(bytes.into()))
+}

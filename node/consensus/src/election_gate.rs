@@ -1,0 +1,61 @@
+//! Decides whether this node may campaign and whether it may vote.
+//!
+//! With every acknowledgment, a follower promises not to help elect another leader for some time,
+//! and the leader's lease reads depend on that promise. A restarted follower no longer knows when
+//! it last promised, and openraft starts it without a promise. It is therefore *quarantined*: it
+//! neither votes nor campaigns for as long as a promise can last. That duration is the timeout that
+//! it recorded before making any promise, which may be longer than its current timeout. During the
+//! quarantine it still follows a leader and may vote in a leadership transfer.
+//!
+//! A node that is leaving the group or is in maintenance does not campaign. It still votes, because
+//! the group may need its vote to remove it.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+/// Shared by a group's election timer and its entry in the bus registry.
+#[derive(Clone, Debug)]
+pub(crate) struct ElectionGate(Arc<Inner>);
+
+#[derive(Debug)]
+struct Inner {
+    is_quarantined: AtomicBool,
+    campaign_disabled: AtomicBool,
+    is_recovering: AtomicBool,
+}
+
+impl ElectionGate {
+    pub(crate) fn new(quarantined: bool) -> Self {
+        let is_quarantined = AtomicBool::new(quarantined);
+        Self(Arc::new(Inner {
+            is_quarantined,
+            campaign_disabled: AtomicBool::new(false),
+            is_recovering: AtomicBool::new(false),
+        }))
+    }
+
+    pub(crate) fn is_quarantined(&self) -> bool {
+        self.0.is_quarantined.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn lift_quarantine(&self) {
+        self.0.is_quarantined.store(false, Ordering::Relaxed);
+    }
+
+    pub(crate) fn set_campaign_disabled(&self, disabled: bool) {
+        self.0.campaign_disabled.store(disabled, Ordering::Relaxed);
+    }
+
+    /// Whether the node has lost state and not caught up: see [`crate::integrity`].
+    pub(crate) fn is_recovering(&self) -> bool {
+        self.0.is_recovering.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn set_recovering(&self, is_recovering: bool) {
+        self.0.is_recovering.store(is_recovering, Ordering::Relaxed);
+    }
+
+    pub(crate) fn may_campaign(&self) -> bool {
+        !self.is_recovering() && !self.is_quarantined() && !self.0.campaign_disabled.load(Ordering::Relaxed)
+    }
+}

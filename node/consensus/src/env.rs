@@ -1,0 +1,93 @@
+//! The external dependencies of a group, injected so that the simulation can replace them.
+
+use std::io;
+use std::sync::Arc;
+
+use quoris_storage::{Disk, Meta, Syncer};
+
+use crate::bus::Registry;
+use crate::clock::NodeClock;
+use crate::network::peers::Peers;
+use crate::watchdog::StallWatchdog;
+use crate::runtime::RngScope;
+use crate::timing::Durability;
+
+/// Creates the [`Syncer`] of a shard's log for a durability level.
+pub type SyncerFactory = Arc<dyn Fn(Durability) -> io::Result<Syncer> + Send + Sync>;
+
+/// The resources that all groups of a node share. Cheap to clone.
+#[derive(Clone)]
+pub struct GroupEnv {
+    /// Stores segments and snapshot files.
+    pub disk: Arc<dyn Disk>,
+    /// Stores votes, and the log and snapshot of the topology group.
+    pub meta: Arc<dyn Meta>,
+    /// See [`sync_on_threads`] and [`sync_inline`].
+    pub syncers: SyncerFactory,
+    /// Where snapshot files are written and read.
+    pub offload: Offload,
+    /// Connections to the other nodes.
+    pub peers: Peers,
+    /// Routes incoming cluster bus calls to this node's groups.
+    pub registry: Registry,
+    /// The node's wall clock and boot clock.
+    pub clock: NodeClock,
+    /// The node's randomness.
+    pub scope: RngScope,
+    /// Sends heartbeats while the node thread is stalled. `None` in simulation.
+    pub watchdog: Option<StallWatchdog>,
+}
+
+/// Creates a syncer with its own thread, for production.
+///
+/// # Errors
+/// If the operating system cannot start a thread.
+pub fn sync_on_threads(durability: Durability) -> io::Result<Syncer> {
+    const NAME: &str = "quoris-log";
+    match durability {
+        Durability::Always => Syncer::thread(NAME),
+        Durability::EverySec => Syncer::every_second(NAME),
+        Durability::No => Syncer::background(NAME),
+    }
+}
+
+/// Creates a syncer that runs on the calling thread, for the single-threaded simulation.
+///
+/// # Errors
+/// Never fails.
+pub fn sync_inline(durability: Durability) -> io::Result<Syncer> {
+    Ok(match durability {
+        Durability::Always => Syncer::inline(),
+        Durability::EverySec | Durability::No => Syncer::skip(),
+    })
+}
+
+/// Where blocking work runs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Offload {
+    /// On tokio's blocking thread pool.
+    Threads,
+    /// On the calling thread, for the simulation.
+    Inline,
+}
+
+impl Offload {
+    /// Runs `work` to completion.
+    ///
+    /// # Errors
+    /// If the runtime is shutting down, or the work panicked.
+    #[expect(clippy::disallowed_methods, reason = "the one place that offloads work to threads")]
+    pub(crate) async fn run<T: Send + 'static>(
+        self,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> io::Result<T> {
+        match self {
+            Self::Inline => Ok(work()),
+            Self::Threads => {
+                // Keep the node's span, so that log messages identify the node.
+                let node = tracing::Span::current();
+                Ok(tokio::task::spawn_blocking(move || node.in_scope(work)).await?)
+            }
+        }
+    }
+}

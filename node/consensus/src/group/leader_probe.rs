@@ -1,0 +1,134 @@
+//! Fast failure detection for a leader whose process has exited.
+//!
+//! A follower that receives no heartbeats cannot tell a failed leader from a slow one, or from its
+//! own slowness, so it normally waits well beyond the leader's lease before it campaigns. If the
+//! leader's address refuses connections, however, the machine is up and the process is not. A
+//! follower that has missed a few heartbeats therefore probes that address. If the connection is
+//! refused, it campaigns as soon as the lease has expired.
+//!
+//! This never shortens the lease. The refusal may come from a firewall in front of a leader that
+//! still serves reads, so every follower keeps its promise to the end, and the election starts with
+//! a [pre-vote] as usual. A leader that reaches a quorum is not deposed, even if its own address is
+//! unreachable.
+//!
+//! All followers detect the failure at the same time. They campaign in alternating time slots to
+//! avoid split votes.
+//!
+//! [pre-vote]: openraft::Config::enable_pre_vote
+
+use std::time::Duration;
+
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep, sleep_until, timeout};
+
+use super::options::GroupOptions;
+use super::status::{Role, RaftState};
+use crate::bus::LeaderContact;
+use crate::network::peers::Peers;
+use crate::election_gate::ElectionGate;
+use crate::timing::Timing;
+use crate::types::{Raft, RaftId};
+use crate::env::GroupEnv;
+
+/// The leader is probed after this many heartbeat intervals without contact.
+const MISSED_HEARTBEATS: f64 = 2.4;
+
+/// Length of one follower's time slot. An election takes a few milliseconds.
+const CAMPAIGN_SLOT: Duration = Duration::from_millis(40);
+
+/// Interval between campaigns within a slot. The other followers' promises may expire slightly
+/// later.
+const RETRY_INTERVAL: Duration = Duration::from_millis(5);
+
+pub(super) struct LeaderProbe {
+    me: RaftId,
+    raft: Raft,
+    peers: Peers,
+    timing: Timing,
+    leader_contact: LeaderContact,
+    election_gate: ElectionGate,
+}
+
+impl LeaderProbe {
+    pub(super) fn new(
+        options: &GroupOptions,
+        env: &GroupEnv,
+        raft: &Raft,
+        (contact, election_gate): (&LeaderContact, &ElectionGate),
+    ) -> Self {
+        Self {
+            me: options.raft_id,
+            raft: raft.clone(),
+            peers: env.peers.clone(),
+            timing: options.timing,
+            leader_contact: contact.clone(),
+            election_gate: election_gate.clone(),
+        }
+    }
+
+    /// Monitors the current leader until the group stops.
+    pub(super) async fn run(self, mut state: watch::Receiver<RaftState>) {
+        let probe_after = self.timing.heartbeat.mul_f64(MISSED_HEARTBEATS);
+        loop {
+            let now = state.borrow_and_update().clone();
+            let contact = self.leader_contact.last();
+            let (Some(leader), Some(contact)) = (self.monitored_leader(&now), contact) else {
+                if now.role == Role::Stopped || state.changed().await.is_err() {
+                    return;
+                }
+                continue;
+            };
+            if contact.elapsed() < probe_after {
+                sleep_until(contact + probe_after).await;
+            } else if Instant::now() < self.probe_deadline(contact) && self.refuses_connections(leader).await {
+                tracing::info!(leader = %format_args!("{leader:016x}"), "the leader's address refuses connections");
+                self.campaign_in_slots(&now, contact, &mut state).await;
+            } else {
+                sleep(self.timing.heartbeat).await;
+            }
+        }
+    }
+
+    /// Returns the current leader if this node is a voting follower.
+    fn monitored_leader(&self, state: &RaftState) -> Option<RaftId> {
+        let may_lead = state.role == Role::Follower && state.voters.contains(&self.me);
+        state.leader.filter(|leader| may_lead && *leader != self.me)
+    }
+
+    /// The time after which only the regular election timer applies.
+    fn probe_deadline(&self, contact: Instant) -> Instant {
+        contact + self.timing.election_max * 2
+    }
+
+    async fn refuses_connections(&self, leader: RaftId) -> bool {
+        let refused = timeout(self.timing.heartbeat, self.peers.is_refused(leader)).await;
+        refused.unwrap_or(false)
+    }
+
+    /// Campaigns in this node's time slots until the Raft state changes, a leader makes contact or
+    /// the deadline passes.
+    async fn campaign_in_slots(
+        &self,
+        before: &RaftState,
+        contact: Instant,
+        state: &mut watch::Receiver<RaftState>,
+    ) {
+        let others = before.voters.iter().filter(|voter| Some(**voter) != before.leader);
+        let others: Vec<_> = others.collect();
+        let rank = others.iter().position(|voter| **voter == self.me).unwrap_or(0);
+        let free_at = contact + self.timing.election_max;
+        while Instant::now() < self.probe_deadline(contact) && self.leader_contact.last() == Some(contact) {
+            let pause = free_at.saturating_duration_since(Instant::now()).max(RETRY_INTERVAL);
+            let changed = timeout(pause, state.changed()).await;
+            if changed.is_ok_and(|changed| changed.is_err()) || *state.borrow() != *before {
+                return;
+            }
+            let slot = free_at.elapsed().as_nanos() / CAMPAIGN_SLOT.as_nanos();
+            let is_my_slot = slot as usize % others.len().max(1) == rank;
+            if is_my_slot && self.election_gate.may_campaign() {
+                // A stopped group reports the error in its `RaftState`.
+                let _ = self.raft.trigger().elect(true).await;
+            }
+        }
+    }
+}

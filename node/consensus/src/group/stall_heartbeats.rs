@@ -1,0 +1,62 @@
+//! Keeps the watchdog's heartbeats for a group consistent with the group's leadership.
+
+use quoris_proto::raft as wire;
+
+use super::RaftState;
+use crate::lease::Lease;
+use crate::watchdog::{Heartbeat, StallWatchdog};
+use crate::types::{GroupId, RaftId};
+
+/// Configures the watchdog, if there is one, for one group.
+#[derive(Clone)]
+pub(super) struct StallHeartbeats {
+    pub(super) watchdog: Option<StallWatchdog>,
+    pub(super) group: GroupId,
+    pub(super) cluster_id: String,
+    pub(super) me: RaftId,
+}
+
+impl StallHeartbeats {
+    /// Sets a heartbeat for every other voter if this node is the leader, and none otherwise.
+    pub(super) fn update(&self, state: &RaftState, lease: &Lease) {
+        let Some(watchdog) = &self.watchdog else { return };
+        let led = lease.led_term().filter(|_| state.fault.is_none());
+        let mut members = state.voters.union(&state.learners);
+        if members.any(|member| *member != self.me) {
+            watchdog.ensure_started();
+        }
+        // Learners never campaign, and in the topology group most nodes are learners.
+        let heartbeats = led.map(|term| {
+            state
+                .voters
+                .iter()
+                .filter(|member| **member != self.me)
+                .map(|to| self.heartbeat(term, *to))
+                .collect()
+        });
+        watchdog.set_heartbeats(&self.group, heartbeats.unwrap_or_default());
+    }
+
+    /// Disables the heartbeats until the next update.
+    pub(super) fn clear(&self) {
+        if let Some(watchdog) = &self.watchdog {
+            watchdog.set_heartbeats(&self.group, Vec::new());
+        }
+    }
+
+    pub(super) fn unregister(&self) {
+        if let Some(watchdog) = &self.watchdog {
+            watchdog.unregister(&self.group);
+        }
+    }
+
+    fn heartbeat(&self, term: u64, to: RaftId) -> Heartbeat {
+        let route = wire::Route {
+            cluster_id: self.cluster_id.clone(),
+            group_id: self.group.0.clone(),
+            from: self.me,
+            to,
+        };
+        Heartbeat { vote: wire::Vote { term, node: self.me, committed: true }, route }
+    }
+}

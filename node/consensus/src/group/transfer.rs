@@ -1,0 +1,215 @@
+//! Leadership transfer without failed writes.
+//!
+//! ```text
+//!   1. the target catches up     clients are served normally
+//!   2. new writes are held       in-flight writes are committed and applied
+//!   3. the lease is revoked      followers elect the target immediately
+//!   4. the target leads          waiting clients are redirected to it
+//! ```
+//!
+//! openraft implements only step 3. From then on the leader rejects all proposals for the rest of
+//! the term. As much as possible is therefore done beforehand, which leaves only the election and
+//! the new leader's first entry. If the target is not ready in time, the transfer is canceled
+//! without effect and writes resume on this node.
+
+use std::sync::OnceLock;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
+
+use openraft::Instant as _;
+use openraft::async_runtime::watch::WatchReceiver as _;
+use tokio::time::{Instant, sleep};
+
+use super::{GroupError, GroupHandle, stopped};
+use crate::types::RaftId;
+
+/// Time for the target to catch up, in election timeouts. Clients are not blocked meanwhile.
+const CATCH_UP_TIMEOUTS: u32 = 12;
+
+/// Time for which new writes are held while in-flight writes drain, in election timeouts.
+const HOLD_TIMEOUTS: u32 = 1;
+
+/// Time for the target to be elected, in election timeouts.
+const ELECTION_TIMEOUTS: u32 = 5;
+
+/// Maximum replication lag of the target at which writes start being held.
+const LAG_BYTES_MAX: u64 = 1 << 20;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(1);
+
+/// Terms are stored plus one, so that zero can mean "none".
+const NONE: u64 = 0;
+
+/// Returns true if no client is waiting for an in-flight write.
+type IsIdle = Box<dyn Fn() -> bool + Send + Sync>;
+
+/// State of an outgoing leadership transfer.
+#[derive(Default)]
+pub(super) struct LeaderTransfer {
+    in_progress: AtomicBool,
+    /// The term in which new writes are held, plus one.
+    held_term: AtomicU64,
+    is_idle: OnceLock<IsIdle>,
+}
+
+/// Guard that resumes writes when dropped, unless the transfer has become irrevocable.
+struct Attempt<'a> {
+    transfer: &'a LeaderTransfer,
+    is_final: bool,
+}
+
+impl LeaderTransfer {
+    fn begin(&self) -> Option<Attempt<'_>> {
+        let is_free = !self.in_progress.swap(true, Ordering::Relaxed);
+        is_free.then_some(Attempt { transfer: self, is_final: false })
+    }
+
+    fn holds(&self, led_term: Option<u64>) -> bool {
+        let held = self.held_term.load(Ordering::Relaxed);
+        held != NONE && led_term == Some(held - 1)
+    }
+
+    fn is_idle(&self) -> bool {
+        self.is_idle.get().is_none_or(|is_idle| is_idle())
+    }
+}
+
+impl Drop for Attempt<'_> {
+    fn drop(&mut self) {
+        if !self.is_final {
+            self.transfer.held_term.store(NONE, Ordering::Relaxed);
+        }
+        self.transfer.in_progress.store(false, Ordering::Relaxed);
+    }
+}
+
+impl GroupHandle {
+    /// Whether this leader is transferring leadership, so that new writes must be held. Ends with
+    /// the term, or when the transfer is canceled.
+    #[inline]
+    pub fn is_transferring_leadership(&self) -> bool {
+        self.0.transfer.holds(self.0.lease.led_term())
+    }
+
+    /// Sets the check that a transfer waits for: `is_idle` returns true if no client is waiting for
+    /// an in-flight write. May be called only once.
+    pub fn set_idle_check(&self, is_idle: impl Fn() -> bool + Send + Sync + 'static) {
+        let result = self.0.transfer.is_idle.set(Box::new(is_idle));
+        assert!(result.is_ok(), "the idle check is set only once");
+    }
+
+    /// Transfers leadership to `to` and returns once another node is the leader. The caller must
+    /// hold client writes while [`GroupHandle::is_transferring_leadership`] is true.
+    ///
+    /// # Errors
+    /// [`GroupError::NotLeader`] if this node is not the leader. [`GroupError::Refused`] if `to` is
+    /// not another voter or is lagging, in which case this node remains the leader, or if no new
+    /// leader is elected in time.
+    pub async fn transfer_leader(&self, to: RaftId) -> Result<(), GroupError> {
+        let mut state = self.watch();
+        let before = state.borrow_and_update().clone();
+        let Some(term) = self.0.lease.led_term() else {
+            return Err(self.not_leader(before.leader).into());
+        };
+        if to == self.0.me || !before.voters.contains(&to) {
+            return refuse(format!("{to:016x} is not another voter"));
+        }
+        let Some(mut attempt) = self.0.transfer.begin() else {
+            return refuse("a leadership transfer is already in progress".to_owned());
+        };
+        let timeout = self.0.timing.election_max;
+        let error = || format!("{to:016x} is lagging or unreachable");
+        self.wait_as_leader(timeout * CATCH_UP_TIMEOUTS, term, || self.can_take_over(to), error).await?;
+        self.0.transfer.held_term.store(term + 1, Ordering::Relaxed);
+        let is_ready = || self.0.transfer.is_idle() && self.is_caught_up(to);
+        let error = || "timed out waiting for in-flight writes".to_owned();
+        self.wait_as_leader(timeout * HOLD_TIMEOUTS, term, is_ready, error).await?;
+        attempt.is_final = true;
+        // The lease must end before the followers are released from their promises.
+        self.0.lease.revoke();
+        self.0.stall_heartbeats.clear();
+        self.0.scope.run(self.0.raft.trigger().transfer_leader(to)).await.map_err(stopped)?;
+        let taken_over = state.wait_for(|now| {
+            now.term > before.term && now.leader.is_some_and(|leader| leader != self.0.me)
+        });
+        match tokio::time::timeout(timeout * ELECTION_TIMEOUTS, taken_over).await {
+            Ok(Ok(_)) => Ok(()),
+            Ok(Err(_)) => Err(GroupError::Stopped("during a leadership transfer".to_owned())),
+            Err(_) => refuse("no new leader was elected in time".to_owned()),
+        }
+    }
+
+    /// If this node is the leader, transfers leadership to the most up-to-date voter for which
+    /// `may_lead` is true.
+    ///
+    /// # Errors
+    /// As [`GroupHandle::transfer_leader`].
+    pub async fn transfer_to_best_voter(&self, may_lead: impl Fn(RaftId) -> bool) -> Result<(), GroupError> {
+        let Some(term) = self.0.lease.led_term() else { return Ok(()) };
+        let candidates = || {
+            let voters = self.0.raft_state.borrow().voters.clone();
+            voters.into_iter().filter(|node| *node != self.0.me && may_lead(*node))
+        };
+        if candidates().next().is_none() {
+            return refuse("no other voter is eligible for leadership".to_owned());
+        }
+        let limit = self.0.timing.election_max * CATCH_UP_TIMEOUTS;
+        let is_one_ready = || candidates().any(|node| self.can_take_over(node));
+        let error = || "all eligible voters are lagging or unreachable".to_owned();
+        self.wait_as_leader(limit, term, is_one_ready, error).await?;
+        let ready = candidates().filter(|node| self.can_take_over(*node));
+        let target = ready.max_by_key(|node| self.match_index(*node));
+        let target = target.or_else(|| candidates().next()).expect("a candidate was found above");
+        self.transfer_leader(target).await
+    }
+
+    /// Polls until `condition` holds. Fails after `limit`, or if this node stops leading `term`.
+    async fn wait_as_leader(
+        &self,
+        limit: Duration,
+        term: u64,
+        condition: impl Fn() -> bool,
+        error: impl Fn() -> String,
+    ) -> Result<(), GroupError> {
+        let end = Instant::now() + limit;
+        while !condition() {
+            if self.0.lease.led_term() != Some(term) {
+                return Err(self.not_leader(self.leader()).into());
+            }
+            if Instant::now() >= end {
+                return refuse(error());
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+        Ok(())
+    }
+
+    /// Whether `node` acknowledges heartbeats and lags by at most [`LAG_BYTES_MAX`].
+    fn can_take_over(&self, node: RaftId) -> bool {
+        let answered_at = {
+            let metrics = self.0.raft.metrics();
+            let metrics = metrics.borrow_watched();
+            metrics.heartbeat.as_ref().and_then(|acked| *acked.get(&node)?)
+        };
+        let answers = answered_at.is_some_and(|at| at.elapsed() < self.0.timing.election_max);
+        let held = self.match_index(node);
+        answers && held.is_some() && self.0.store.bytes_after(held) <= LAG_BYTES_MAX
+    }
+
+    fn match_index(&self, node: RaftId) -> Option<u64> {
+        let metrics = self.0.raft.metrics();
+        let metrics = metrics.borrow_watched();
+        let held = metrics.replication.as_ref().and_then(|held| *held.get(&node)?);
+        held.map(|held| held.index)
+    }
+
+    /// Whether `node` has replicated the whole log.
+    fn is_caught_up(&self, node: RaftId) -> bool {
+        let last = self.0.raft.metrics().borrow_watched().last_log_index;
+        self.match_index(node) >= last
+    }
+}
+
+fn refuse(reason: String) -> Result<(), GroupError> {
+    Err(GroupError::Refused(reason))
+}

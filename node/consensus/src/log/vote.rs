@@ -1,0 +1,93 @@
+//! Persists a group's vote (Raft's hard state), which must never be lost or rolled back.
+
+use std::io;
+use std::time::Duration;
+
+use prost::Message;
+use quoris_proto::raft as wire;
+use quoris_storage::{GroupWatermark, SavedVote};
+
+use super::AsyncMeta;
+use crate::codec;
+use crate::fault::GroupFault;
+use crate::lease::Lease;
+use crate::types::{GroupId, Vote};
+
+/// Stores a group's vote and the longest lease that this node may have granted.
+#[derive(Clone)]
+pub(crate) struct VoteStore {
+    store: AsyncMeta,
+    key: Vec<u8>,
+    promise_key: Vec<u8>,
+    lease: Lease,
+    fault: GroupFault,
+    watermark: GroupWatermark,
+}
+
+impl VoteStore {
+    pub(crate) fn new(
+        store: AsyncMeta,
+        group: &GroupId,
+        lease: Lease,
+        fault: GroupFault,
+        watermark: GroupWatermark,
+    ) -> Self {
+        let key = |name: &str| format!("raft/{group}/{name}").into_bytes();
+        Self { store, key: key("vote"), promise_key: key("promise"), lease, fault, watermark }
+    }
+
+    pub(crate) fn watermark(&self) -> &GroupWatermark {
+        &self.watermark
+    }
+
+    pub(crate) fn read(&self) -> io::Result<Option<Vote>> {
+        let Some(bytes) = self.store.meta.get(&self.key)? else { return Ok(None) };
+        let vote = wire::Vote::decode(&bytes[..]).map_err(codec::Malformed::from)?;
+        Ok(Some(codec::vote_from_wire(Some(vote))?))
+    }
+
+    /// Records that this node is about to grant leases of `timeout`. Returns the longest lease that
+    /// it may have granted, before this start or from now on. Durable on return.
+    pub(crate) async fn extend_promise(&self, timeout: Duration) -> io::Result<Duration> {
+        if let Some(bytes) = self.store.meta.get(&self.promise_key)? {
+            let millis = bytes[..].try_into().map(u64::from_le_bytes).map_err(io::Error::other)?;
+            if u128::from(millis) >= timeout.as_millis() {
+                return Ok(Duration::from_millis(millis));
+            }
+        }
+        self.save_promise(timeout).await?;
+        Ok(timeout)
+    }
+
+    /// Records that no lease longer than `timeout` is outstanding, as little-endian milliseconds.
+    pub(crate) async fn save_promise(&self, timeout: Duration) -> io::Result<()> {
+        let written = async {
+            self.store
+                .meta
+                .put(&self.promise_key, &(timeout.as_millis() as u64).to_le_bytes())?;
+            self.store.flush().await
+        };
+        written.await.map_err(|error| self.fault.raise("write the lease duration", error))
+    }
+
+    /// Stores a vote and updates the lease. The vote is synced regardless of the durability of
+    /// entries, because a node that forgets it could vote twice in a term.
+    pub(crate) async fn save(&self, vote: &Vote) -> io::Result<()> {
+        self.lease.vote_saved(vote);
+        self.restore(vote).await
+    }
+
+    /// Stores a vote durably without updating the lease.
+    pub(crate) async fn restore(&self, vote: &Vote) -> io::Result<()> {
+        let bytes = codec::vote_to_wire(vote).encode_to_vec();
+        let written = async {
+            self.store.meta.put(&self.key, &bytes)?;
+            self.store.flush().await
+        };
+        written.await.map_err(|error| self.fault.raise("write the vote", error))?;
+        let (term, node) = (vote.leader_id.term, vote.leader_id.voted_for);
+        let saved = SavedVote { term, node, is_committed: vote.committed };
+        self.watermark.update(|marks| marks.vote = Some(saved));
+        Ok(())
+    }
+}

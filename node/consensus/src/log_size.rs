@@ -1,0 +1,173 @@
+//! Triggers snapshots and log purges by the number of bytes applied.
+//!
+//! A snapshot is due when the log has grown by a multiple of the last snapshot's size, which keeps
+//! snapshot writes a fraction of log writes. A tail of the log, at least as large as the snapshot,
+//! is retained. A briefly disconnected follower then needs no snapshot transfer, and one that does
+//! need it still finds the following entries once it has installed the snapshot.
+//!
+//! The replicas of a shard stagger their snapshots: each takes its first one early by a different
+//! fraction of the threshold. They all apply the same log, so the offsets persist.
+
+use std::collections::VecDeque;
+
+use tokio::sync::{mpsc, watch};
+
+use crate::types::{Membership, RaftId};
+
+/// The log grows by so many times the size of the last snapshot before the next.
+const SNAPSHOT_RATIO: u64 = 2;
+
+/// Number of checkpoints (possible purge positions) per `snapshot_after` bytes.
+const CHECKPOINTS: u64 = 64;
+
+/// Approximate size of an entry without its payload.
+const ENTRY_OVERHEAD_BYTES: u64 = 48;
+
+/// A request to the compactor.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum CompactionTask {
+    Snapshot,
+    /// Purges the log through `upto`, once openraft knows of the snapshot at index `snapshot`.
+    Purge {
+        upto: u64,
+        snapshot: u64,
+    },
+}
+
+/// Counts applied bytes and sends compaction tasks when they are due.
+pub(crate) struct LogSizeTracker {
+    me: RaftId,
+    /// Bytes applied since the start.
+    applied: u64,
+    /// Value of `applied` when the last snapshot was requested.
+    counted_from: u64,
+    limits: watch::Receiver<CompactionLimits>,
+    /// Size of the newest snapshot in bytes.
+    snapshot_bytes: u64,
+    /// Bytes by which the first snapshot is taken early. Zero afterwards.
+    stagger_bytes: u64,
+    /// Log indexes, each with the value of `applied` after that entry.
+    checkpoints: VecDeque<(u64, u64)>,
+    tasks: mpsc::Sender<CompactionTask>,
+}
+
+/// Thresholds for snapshots and log retention.
+#[derive(Clone, Copy, Debug)]
+pub struct CompactionLimits {
+    /// Bytes of log after which a snapshot is due. Raised to twice the size of the last snapshot.
+    pub snapshot_after: u64,
+    /// Bytes of log to retain after a snapshot. Raised to the size of the snapshot, unless it is 0,
+    /// which retains nothing.
+    pub retained: u64,
+}
+
+impl LogSizeTracker {
+    pub(crate) fn new(me: RaftId, sizes: watch::Receiver<CompactionLimits>, due: mpsc::Sender<CompactionTask>) -> Self {
+        let checkpoints = VecDeque::new();
+        Self { me, applied: 0, counted_from: 0, limits: sizes, snapshot_bytes: 0, stagger_bytes: 0, checkpoints, tasks: due }
+    }
+
+    fn snapshot_threshold(&self) -> u64 {
+        self.limits.borrow().snapshot_after.max(SNAPSHOT_RATIO * self.snapshot_bytes)
+    }
+
+    /// Counts an applied entry.
+    pub(crate) fn add(&mut self, index: u64, payload_bytes: usize) {
+        self.applied += ENTRY_OVERHEAD_BYTES + payload_bytes as u64;
+        let spacing = self.limits.borrow().snapshot_after / CHECKPOINTS;
+        if self.checkpoints.back().is_none_or(|(_, at)| self.applied - at >= spacing) {
+            self.checkpoints.push_back((index, self.applied));
+        }
+        if self.applied - self.counted_from >= self.snapshot_threshold().saturating_sub(self.stagger_bytes) {
+            self.counted_from = self.applied;
+            self.stagger_bytes = 0;
+            // The channel is full only if the compactor has yet to act on earlier requests.
+            let _ = self.tasks.try_send(CompactionTask::Snapshot);
+        }
+    }
+
+    /// Sets the offset of the first snapshot from this node's rank among the voters.
+    pub(crate) fn stagger(&mut self, membership: &Membership) {
+        if self.snapshot_bytes == 0 {
+            let (before, all) = membership
+                .voter_ids()
+                .fold((0, 0), |(before, all), id| (before + u64::from(id < self.me), all + 1));
+            self.stagger_bytes = self.snapshot_threshold() / all.max(1) * before;
+        }
+    }
+
+    /// Records a completed snapshot at `index`, and requests a purge of the log that need not be
+    /// retained.
+    pub(crate) fn on_snapshot_saved(&mut self, index: u64, snapshot_bytes: u64) {
+        self.snapshot_bytes = snapshot_bytes;
+        let mut upto = Some(index);
+        if self.limits.borrow().retained > 0 {
+            let surplus = self.applied.saturating_sub(self.limits.borrow().retained.max(snapshot_bytes));
+            let is_surplus = |(at, applied): &(u64, u64)| *at <= index && *applied <= surplus;
+            let passed = self.checkpoints.partition_point(is_surplus);
+            upto = self.checkpoints.drain(..passed).next_back().map(|(at, _)| at);
+        }
+        if let Some(upto) = upto {
+            // The channel has capacity for all tasks that can be pending.
+            let _ = self.tasks.try_send(CompactionTask::Purge { upto, snapshot: index });
+        }
+    }
+
+    /// Restarts the count after the state was restored from a snapshot.
+    pub(crate) fn on_snapshot_restored(&mut self, snapshot_bytes: u64) {
+        self.snapshot_bytes = snapshot_bytes;
+        self.counted_from = self.applied;
+        self.checkpoints.clear();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::*;
+
+    fn sizes(mebibytes: u64) -> CompactionLimits {
+        CompactionLimits { snapshot_after: mebibytes << 20, retained: mebibytes << 20 }
+    }
+
+    fn next(due: &mut mpsc::Receiver<CompactionTask>) -> Option<CompactionTask> {
+        due.try_recv().ok()
+    }
+
+    #[test]
+    fn large_snapshot_raises_threshold_and_retention() {
+        let (sender, mut due) = mpsc::channel(4);
+        let mut tracker = LogSizeTracker::new(1, watch::channel(sizes(10)).1, sender);
+        let entry = (1 << 20) - ENTRY_OVERHEAD_BYTES as usize;
+        (1..10).for_each(|index| tracker.add(index, entry));
+        assert_eq!(next(&mut due), None);
+        tracker.add(10, entry);
+        assert_eq!(next(&mut due), Some(CompactionTask::Snapshot));
+        tracker.on_snapshot_saved(10, 20 << 20);
+        assert_eq!(next(&mut due), None, "the whole log is retained");
+        (11..50).for_each(|index| tracker.add(index, entry));
+        assert_eq!(next(&mut due), None);
+        tracker.add(50, entry);
+        assert_eq!(next(&mut due), Some(CompactionTask::Snapshot));
+        tracker.on_snapshot_saved(50, 20 << 20);
+        assert_eq!(next(&mut due), Some(CompactionTask::Purge { upto: 30, snapshot: 50 }));
+    }
+
+    #[test]
+    fn replicas_stagger_snapshots() {
+        let voters = BTreeSet::from([3, 5, 9]);
+        let membership = Membership::new_with_defaults(vec![voters], []);
+        let first = [9, 5, 3].map(|me| {
+            let (sender, mut due) = mpsc::channel(4);
+            let mut tracker = LogSizeTracker::new(me, watch::channel(sizes(9)).1, sender);
+            tracker.stagger(&membership);
+            let entry = (1 << 20) - ENTRY_OVERHEAD_BYTES as usize;
+            (1..100).find(|index| {
+                tracker.add(*index, entry);
+                next(&mut due).is_some()
+            })
+        });
+        assert_eq!(first, [Some(3), Some(6), Some(9)]);
+    }
+}

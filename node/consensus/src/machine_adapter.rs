@@ -1,0 +1,381 @@
+//! Adapts a [`StateMachine`] to openraft: applies committed entries, and builds and installs
+//! snapshots.
+
+use std::cell::{Cell, RefCell};
+use std::future::poll_fn;
+use std::io;
+use std::rc::{Rc, Weak};
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::{Stream, StreamExt};
+use openraft::storage::{EntryResponder, RaftStateMachine};
+use openraft::{EntryPayload, OptionalSend, RaftSnapshotBuilder};
+use quoris_backoff::Backoff;
+use send_wrapper::SendWrapper;
+use tokio::time::Instant;
+
+use crate::cache_retention::LogCacheRetention;
+use crate::fault::GroupFault;
+use crate::log_size::LogSizeTracker;
+use crate::snapshot_store::{SnapshotData, SnapshotStore};
+use crate::machine::{StateMachine, SnapshotProgress};
+use crate::outcome::CommittedTags;
+use crate::load_progress::LoadProgress;
+use crate::snapshot_status::SnapshotTracker;
+use crate::types::{Committed, Entry, LogId, SnapshotMeta, StoredMembership, TypeConfig};
+
+type Snapshot = openraft::alias::SnapshotOf<TypeConfig, SnapshotData>;
+
+/// The apply loop yields after this long, mainly for heartbeats. A single entry is never
+/// interrupted.
+const APPLY_TIME_SLICE: Duration = Duration::from_millis(1);
+
+/// Approximate size of the chunks passed to the snapshot writer.
+const CHUNK_BYTES: usize = 1 << 18;
+
+const CHUNK_PAUSE: Duration = Duration::from_millis(1);
+
+/// Poll interval while the state machine reports [`SnapshotProgress::Busy`].
+const BUSY_POLL_INTERVAL: Duration = Duration::from_millis(1);
+
+/// Delays between attempts to write a snapshot.
+pub(crate) fn snapshot_backoff(seed: u64) -> Backoff {
+    Backoff::new(Duration::from_secs(1), Duration::from_mins(1), seed)
+}
+
+/// Applies the log to a state machine. openraft requires `Send`; `SendWrapper` checks that it is
+/// only used on the node thread.
+pub struct MachineAdapter {
+    state: SendWrapper<Rc<State>>,
+    tags: CommittedTags,
+    cache_retention: LogCacheRetention,
+    fault: GroupFault,
+}
+
+/// State shared with the snapshot builder.
+struct State {
+    machine: Rc<RefCell<dyn StateMachine>>,
+    applied: Cell<Option<LogId>>,
+    membership: RefCell<StoredMembership>,
+    log_size: RefCell<LogSizeTracker>,
+    snapshots: SnapshotStore,
+    snapshot_tracker: SnapshotTracker,
+    snapshot_backoff: RefCell<Backoff>,
+}
+
+/// Why the state machine could not be restored at startup.
+pub(crate) enum RestoreError {
+    /// An I/O error, or the only snapshot in the metadata store is corrupt.
+    Failed(io::Error),
+    /// Entries are missing between the newest intact snapshot and the log. Describes the gap.
+    Gap(String),
+}
+
+impl From<io::Error> for RestoreError {
+    fn from(error: io::Error) -> Self {
+        Self::Failed(error)
+    }
+}
+
+impl MachineAdapter {
+    pub(crate) fn new(
+        machine: Rc<RefCell<dyn StateMachine>>,
+        tags: CommittedTags,
+        log_size: LogSizeTracker,
+        snapshots: SnapshotStore,
+        cache_retention: LogCacheRetention,
+        fault: GroupFault,
+        snapshot_backoff: Backoff,
+    ) -> Self {
+        let state = State {
+            machine,
+            applied: Cell::new(None),
+            membership: RefCell::default(),
+            log_size: RefCell::new(log_size),
+            snapshots,
+            snapshot_tracker: SnapshotTracker::default(),
+            snapshot_backoff: RefCell::new(snapshot_backoff),
+        };
+        Self { state: SendWrapper::new(Rc::new(state)), tags, cache_retention, fault }
+    }
+
+    /// The last applied entry.
+    pub(crate) fn applied(&self) -> Option<LogId> {
+        self.state.applied.get()
+    }
+
+    pub(crate) fn snapshot_tracker(&self) -> SnapshotTracker {
+        self.state.snapshot_tracker.clone()
+    }
+
+    /// Restores the state machine from the newest intact snapshot. A corrupt snapshot is
+    /// quarantined if the log reaches back to the previous one.
+    ///
+    /// `purged` is the last purged index. `log_bytes` returns the size of the log after an index.
+    ///
+    /// # Errors
+    /// See [`RestoreError`]. Nothing that another attempt would need is removed.
+    pub(crate) async fn recover(
+        &mut self,
+        purged: Option<u64>,
+        log_bytes: impl Fn(Option<u64>) -> u64,
+    ) -> Result<(), RestoreError> {
+        let (snapshots, load_progress) =
+            (self.state.snapshots.clone(), self.state.machine.borrow().load_progress());
+        loop {
+            let newest = snapshots.newest()?;
+            let at = newest.as_ref().and_then(|(meta, _)| meta.last_log_id).map(|last| last.index);
+            if at < purged {
+                return Err(RestoreError::Gap(describe_missing_snapshot(&snapshots, at, purged)?));
+            }
+            let Some((meta, data)) = newest else {
+                load_progress.reset(log_bytes(None));
+                return Ok(());
+            };
+            load_progress.reset(data.len() + log_bytes(at));
+            let Err(corruption) = self.load_snapshot(&meta, &data, load_progress.clone()).await? else {
+                return Ok(());
+            };
+            let before = snapshots.previous_index(&data)?;
+            if before < purged {
+                return Err(RestoreError::Gap(format!("{corruption:#}, and {}", describe_gap(before, purged))));
+            }
+            tracing::error!(error = %format_args!("{corruption:#}"), "the newest snapshot is damaged and set aside");
+            if !snapshots.quarantine(&data)? {
+                return Err(invalid_data(&corruption).into());
+            }
+        }
+    }
+
+    /// Replaces the state with a snapshot. The inner error means that the snapshot is corrupt.
+    async fn load_snapshot(
+        &mut self,
+        meta: &SnapshotMeta,
+        data: &SnapshotData,
+        load_progress: LoadProgress,
+    ) -> io::Result<anyhow::Result<()>> {
+        let (load, snapshots) = (self.state.machine.borrow().loader(), self.state.snapshots.clone());
+        let loaded = match snapshots.read(data, load, load_progress).await? {
+            Ok(loaded) => loaded,
+            Err(corruption) => return Ok(Err(corruption)),
+        };
+        poll_fn(|cx| self.state.machine.borrow_mut().poll_ready(cx)).await;
+        let state = &**self.state;
+        let position = meta.last_log_id.map(Into::into);
+        if let Err(corruption) = state.machine.borrow_mut().restore(position, loaded) {
+            return Ok(Err(corruption));
+        }
+        state.log_size.borrow_mut().on_snapshot_restored(data.len());
+        state.applied.set(meta.last_log_id);
+        if let Some(applied) = meta.last_log_id {
+            self.cache_retention.set_applied(applied.index);
+        }
+        self.cache_retention.set_membership(meta.last_membership.membership());
+        *state.membership.borrow_mut() = meta.last_membership.clone();
+        Ok(Ok(()))
+    }
+
+    fn apply_one(&mut self, entry: Entry) {
+        let state = &**self.state;
+        let position = entry.log_id.into();
+        match entry.payload {
+            EntryPayload::Normal(batch) => {
+                let tag = self.tags.take(entry.log_id.index);
+                let payload = &batch.payload;
+                let committed = Committed { position, stamp: batch.stamp, tag, payload };
+                state.machine.borrow_mut().apply(committed);
+                state.log_size.borrow_mut().add(entry.log_id.index, payload.len());
+            }
+            EntryPayload::Blank => {
+                state.machine.borrow_mut().skip(position);
+                // Health probes can be all that an idle group's log consists of.
+                state.log_size.borrow_mut().add(entry.log_id.index, 0);
+            }
+            EntryPayload::Membership(membership) => {
+                self.cache_retention.set_membership(&membership);
+                state.log_size.borrow_mut().stagger(&membership);
+                let stored = StoredMembership::new(Some(entry.log_id), membership);
+                *state.membership.borrow_mut() = stored;
+                state.machine.borrow_mut().skip(position);
+            }
+        }
+        state.applied.set(Some(entry.log_id));
+        self.cache_retention.set_applied(entry.log_id.index);
+    }
+}
+
+impl RaftStateMachine<TypeConfig> for MachineAdapter {
+    type SnapshotData = SnapshotData;
+    type SnapshotBuilder = Builder;
+
+    async fn applied_state(&mut self) -> io::Result<(Option<LogId>, StoredMembership)> {
+        Ok((self.state.applied.get(), self.state.membership.borrow().clone()))
+    }
+
+    async fn apply<Strm>(&mut self, mut entries: Strm) -> io::Result<()>
+    where
+        Strm: Stream<Item = io::Result<EntryResponder<TypeConfig>>> + Unpin + OptionalSend,
+    {
+        let mut slice_ends = Instant::now() + APPLY_TIME_SLICE;
+        while let Some(item) = entries.next().await {
+            let (entry, responder) = item?;
+            poll_fn(|cx| self.state.machine.borrow_mut().poll_ready(cx)).await;
+            self.apply_one(entry);
+            let reason = self.state.machine.borrow().fatal_error();
+            if let Some(reason) = reason {
+                return Err(self.fault.raise("apply the log", io::Error::other(reason)));
+            }
+            if let Some(responder) = responder {
+                responder.send(());
+            }
+            if Instant::now() >= slice_ends {
+                self.state.machine.borrow_mut().apply_done();
+                tokio::task::yield_now().await;
+                slice_ends = Instant::now() + APPLY_TIME_SLICE;
+            }
+        }
+        self.state.machine.borrow_mut().apply_done();
+        Ok(())
+    }
+
+    async fn get_snapshot_builder(&mut self) -> Builder {
+        Builder { state: SendWrapper::new(Rc::downgrade(&self.state)) }
+    }
+
+    async fn install_snapshot(&mut self, meta: &SnapshotMeta, data: SnapshotData) -> io::Result<()> {
+        let kept = self.state.snapshots.persist(meta, &data);
+        kept.map_err(|error| self.fault.raise("write the snapshot", error))?;
+        let taken = self
+            .load_snapshot(meta, &data, LoadProgress::default())
+            .await
+            .and_then(|taken| taken.map_err(|corruption| invalid_data(&corruption)));
+        taken.map_err(|error| self.fault.raise("restore the snapshot", error))
+    }
+
+    async fn get_current_snapshot(&mut self) -> io::Result<Option<Snapshot>> {
+        let newest = self.state.snapshots.newest()?;
+        Ok(newest.map(|(meta, snapshot)| Snapshot { meta, snapshot }))
+    }
+}
+
+/// Describes the gap between the snapshots and the log, naming a quarantined file if there is one.
+fn describe_missing_snapshot(snapshots: &SnapshotStore, at: Option<u64>, purged: Option<u64>) -> io::Result<String> {
+    let reach = describe_gap(at, purged);
+    Ok(match snapshots.quarantined()?.first() {
+        Some(path) => format!("{}: a damaged snapshot, and {reach}", path.display()),
+        None => format!("a snapshot is missing: {reach}"),
+    })
+}
+
+fn describe_gap(at: Option<u64>, purged: Option<u64>) -> String {
+    let begins = purged.map_or(0, |purged| purged + 1);
+    match at {
+        Some(at) => format!(
+            "the log, which begins at entry {begins}, does not reach back to the snapshot before it, at entry {at}"
+        ),
+        None => format!("the log begins at entry {begins}, and there is no other snapshot"),
+    }
+}
+
+fn invalid_data(corruption: &anyhow::Error) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, format!("{corruption:#}"))
+}
+
+/// Writes a snapshot incrementally, interleaved with the node's other work.
+pub struct Builder {
+    state: SendWrapper<Weak<State>>,
+}
+
+enum SnapshotBuildError {
+    /// The state was replaced during the snapshot, which must be restarted.
+    Replaced,
+    /// The write or the verification failed.
+    Failed(io::Error),
+}
+
+impl RaftSnapshotBuilder<TypeConfig> for Builder {
+    type SnapshotData = SnapshotData;
+
+    /// Retries with backoff until a snapshot is written. A failure does not stop the group, because
+    /// the log is still intact.
+    async fn build_snapshot(&mut self) -> io::Result<Snapshot> {
+        loop {
+            let state = SendWrapper::new(self.state.upgrade().ok_or_else(stopped)?);
+            let tracker = state.snapshot_tracker.clone();
+            tracker.on_started();
+            let outcome = SendWrapper::new(write(&state)).await;
+            let pause = state.snapshot_backoff.borrow_mut().next_delay();
+            if !matches!(outcome, Err(SnapshotBuildError::Failed(_))) {
+                state.snapshot_backoff.borrow_mut().reset();
+            }
+            drop(state);
+            match outcome {
+                Ok(snapshot) => {
+                    tracker.on_completed();
+                    return Ok(snapshot);
+                }
+                Err(SnapshotBuildError::Replaced) => tracker.on_abandoned(),
+                Err(SnapshotBuildError::Failed(error)) => {
+                    tracing::warn!(%error, retry_in = ?pause, "failed to write a snapshot");
+                    tracker.on_failed();
+                    let _ = tokio::time::timeout(pause, tracker.retry_requested()).await;
+                }
+            }
+        }
+    }
+}
+
+fn stopped() -> io::Error {
+    io::Error::other("the group has stopped")
+}
+
+async fn write(state: &State) -> Result<Snapshot, SnapshotBuildError> {
+    if state.applied.get().is_none() {
+        // The snapshot of an empty log is not stored.
+        let meta = SnapshotMeta::default();
+        return Ok(Snapshot { meta, snapshot: SnapshotData::Bytes(Bytes::new()) });
+    }
+    let mut chunk = Vec::with_capacity(CHUNK_BYTES * 5 / 4);
+    let mut progress = state.machine.borrow_mut().begin_snapshot(&mut chunk);
+    while progress == SnapshotProgress::Busy {
+        tokio::time::sleep(BUSY_POLL_INTERVAL).await;
+        progress = state.machine.borrow_mut().begin_snapshot(&mut chunk);
+    }
+    if progress == SnapshotProgress::Replaced {
+        return Err(SnapshotBuildError::Replaced);
+    }
+    let meta = SnapshotMeta {
+        last_log_id: state.applied.get(),
+        last_membership: state.membership.borrow().clone(),
+    };
+    let last = meta.last_log_id.expect("an entry has been applied");
+    let verifier = state.machine.borrow().verifier();
+    let mut writer = state.snapshots.begin(&meta, verifier).map_err(SnapshotBuildError::Failed)?;
+    let mut is_record_split = false;
+    loop {
+        let is_inside_record = state.machine.borrow().is_inside_record();
+        let ends_split_record = is_record_split && !is_inside_record;
+        match progress {
+            SnapshotProgress::More if chunk.len() < CHUNK_BYTES && !ends_split_record => {}
+            SnapshotProgress::More | SnapshotProgress::Complete => {
+                state.snapshot_tracker.on_written(chunk.len());
+                writer.write(&mut chunk, is_inside_record).await.map_err(SnapshotBuildError::Failed)?;
+                is_record_split = is_inside_record;
+                // Leave the node thread and the CPU to other work.
+                tokio::time::sleep(CHUNK_PAUSE).await;
+            }
+            SnapshotProgress::Busy => tokio::time::sleep(BUSY_POLL_INTERVAL).await,
+            SnapshotProgress::Replaced => return Err(SnapshotBuildError::Replaced),
+        }
+        if progress == SnapshotProgress::Complete {
+            break;
+        }
+        tokio::task::yield_now().await;
+        progress = state.machine.borrow_mut().continue_snapshot(&mut chunk);
+    }
+    let data = writer.finish().await.map_err(SnapshotBuildError::Failed)?;
+    state.snapshots.persist(&meta, &data).map_err(SnapshotBuildError::Failed)?;
+    state.log_size.borrow_mut().on_snapshot_saved(last.index, data.len());
+    Ok(Snapshot { meta, snapshot: data })
+}

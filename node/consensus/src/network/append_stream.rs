@@ -1,0 +1,201 @@
+//! A long-lived, pipelined append stream to one follower.
+//!
+//! openraft replicates in *sessions*: it passes a stream of requests, expects a stream of replies,
+//! and may drop both at any time, even after every heartbeat. Opening a gRPC call per session would
+//! cost a round trip each time, so the call outlives the session. The follower sends exactly one
+//! reply per request, in order, and replies that belong to an earlier session are not passed to
+//! openraft.
+
+use std::collections::VecDeque;
+use std::pin::Pin;
+use std::time::Duration;
+
+use futures::StreamExt as _;
+use futures::future::BoxFuture;
+use openraft::raft::{AppendEntriesRequest, StreamAppendError, StreamAppendResult};
+use prost::Message;
+use quoris_proto::raft as wire;
+use quoris_proto::raft::raft_client::RaftClient;
+use tokio::sync::mpsc;
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::{Response, Status, Streaming};
+
+use super::peers::AuthChannel;
+use super::chunking;
+use crate::clock::{FollowerClocks, NodeClock, Sample};
+use crate::codec::{self, Malformed};
+use crate::lease::{Grant, Lease};
+use crate::timing::Timing;
+use crate::types::{RaftId, TypeConfig};
+
+/// Maximum number of requests in flight.
+const WINDOW: usize = 64;
+/// Bytes in flight after which no further request is sent. One request may
+/// exceed it by its own size.
+const WINDOW_BYTES: usize = 16 << 20;
+
+/// A stream of appends to one follower.
+pub(super) struct AppendStream {
+    requests: mpsc::Sender<wire::AppendRequest>,
+    replies: Replies,
+    in_flight: VecDeque<InFlight>,
+    in_flight_bytes: usize,
+    session: u64,
+    follower: RaftId,
+    acks: AckRecorder,
+}
+
+/// Records the lease and the wall clock that a follower states in its replies.
+#[derive(Clone)]
+pub(crate) struct AckRecorder {
+    pub(crate) lease: Lease,
+    pub(crate) timing: Timing,
+    pub(crate) clock: NodeClock,
+    pub(crate) follower_clocks: FollowerClocks,
+}
+
+impl AckRecorder {
+    fn record(&self, follower: RaftId, request: &InFlight, reply: &wire::AppendReply) {
+        let InFlight { term, sent_at, .. } = *request;
+        if let Some(wire::append_reply::Result::Matched(_)) = reply.result {
+            let timeout = Duration::from_millis(reply.lease_ms.into());
+            self.lease.granted(Grant { follower, term, sent_at, timeout }, &self.timing);
+        }
+        // An older release does not report its clock, and is assumed to agree.
+        let unix_ms = if reply.unix_ms == 0 { self.clock.unix_ms() } else { reply.unix_ms };
+        let received_at = self.clock.boot_time();
+        self.follower_clocks.record(follower, Sample { unix_ms, sent_at, received_at });
+    }
+}
+
+/// The follower sends the response headers only after it has received the first request.
+enum Replies {
+    Opening(BoxFuture<'static, Result<Response<Streaming<wire::AppendReply>>, Status>>),
+    Open(Pin<Box<Streaming<wire::AppendReply>>>),
+}
+
+struct InFlight {
+    session: u64,
+    bytes: usize,
+    term: u64,
+    /// Boot time.
+    sent_at: Duration,
+}
+
+impl AppendStream {
+    pub(super) fn open(mut client: RaftClient<AuthChannel>, follower: RaftId, acks: AckRecorder) -> Self {
+        let (requests, outbound) = mpsc::channel(WINDOW);
+        let outbound = ReceiverStream::new(outbound).flat_map(chunking::split);
+        let call = async move { client.append_stream(outbound).await };
+        Self {
+            requests,
+            replies: Replies::Opening(Box::pin(call)),
+            in_flight: VecDeque::new(),
+            in_flight_bytes: 0,
+            session: 0,
+            follower,
+            acks,
+        }
+    }
+
+    /// Starts a new session. Replies to earlier requests are no longer returned.
+    pub(super) fn begin_session(&mut self) {
+        self.session += 1;
+    }
+
+    pub(super) fn has_room(&self) -> bool {
+        self.in_flight.len() < WINDOW && self.in_flight_bytes < WINDOW_BYTES
+    }
+
+    /// Whether more bytes are in flight than is usual for a follower that is in sync.
+    pub(super) fn is_catching_up(&self) -> bool {
+        self.in_flight_bytes >= WINDOW_BYTES / 32
+    }
+
+    /// Whether a request of this session is still unanswered.
+    pub(super) fn is_busy(&self) -> bool {
+        self.in_flight.back().is_some_and(|last| last.session == self.session)
+    }
+
+    pub(super) fn send(
+        &mut self,
+        request: AppendEntriesRequest<TypeConfig>,
+        route: &wire::Route,
+        view: impl FnOnce() -> Option<wire::LeaderView>,
+    ) -> Result<(), Status> {
+        let route = self.is_unused().then(|| route.clone());
+        let (term, sent_at) = (request.vote.leader_id.term, self.acks.clock.boot_time());
+        let mut request = encode(request, route);
+        if self.is_unused() {
+            request.view = view();
+        }
+        let bytes = request.encoded_len();
+        self.requests
+            .try_send(request)
+            .map_err(|_| Status::unavailable("the append stream has ended"))?;
+        self.in_flight.push_back(InFlight { session: self.session, bytes, term, sent_at });
+        self.in_flight_bytes += bytes;
+        Ok(())
+    }
+
+    /// Returns the next reply of this session. Cancel safe.
+    pub(super) async fn reply(&mut self) -> Result<StreamAppendResult<TypeConfig>, Status> {
+        loop {
+            let reply = self.next_reply().await?;
+            let answered = self
+                .in_flight
+                .pop_front()
+                .ok_or_else(|| Status::internal("received a reply without a request"))?;
+            self.in_flight_bytes -= answered.bytes;
+            self.acks.record(self.follower, &answered, &reply);
+            let result = decode(reply)?;
+            if answered.session == self.session {
+                return Ok(result);
+            }
+            if result.is_err() {
+                // The follower closes the stream after a rejection.
+                return Err(Status::aborted("an earlier append was refused"));
+            }
+        }
+    }
+
+    async fn next_reply(&mut self) -> Result<wire::AppendReply, Status> {
+        if let Replies::Opening(call) = &mut self.replies {
+            self.replies = Replies::Open(Box::pin(call.await?.into_inner()));
+        }
+        let Replies::Open(replies) = &mut self.replies else {
+            unreachable!("opened just now");
+        };
+        replies.message().await?.ok_or_else(|| Status::unavailable("the append stream has ended"))
+    }
+
+    /// Whether the next request is the stream's first, which carries the route.
+    fn is_unused(&self) -> bool {
+        matches!(self.replies, Replies::Opening(_)) && self.in_flight.is_empty()
+    }
+}
+
+fn encode(
+    request: AppendEntriesRequest<TypeConfig>,
+    route: Option<wire::Route>,
+) -> wire::AppendRequest {
+    wire::AppendRequest {
+        route,
+        vote: Some(codec::vote_to_wire(&request.vote)),
+        prev: request.prev_log_id.map(codec::log_id_to_wire),
+        commit: request.leader_commit.map(codec::log_id_to_wire),
+        entries: request.entries.into_iter().map(codec::entry_to_wire).collect(),
+        ..Default::default()
+    }
+}
+
+fn decode(reply: wire::AppendReply) -> Result<StreamAppendResult<TypeConfig>, Malformed> {
+    use wire::append_reply::Result as Answer;
+    Ok(match reply.result.ok_or(Malformed::Missing("result"))? {
+        Answer::Matched(matched) => Ok(matched.last.map(codec::log_id_from_wire)),
+        Answer::Conflict(at) => Err(StreamAppendError::Conflict(codec::log_id_from_wire(at))),
+        Answer::HigherVote(vote) => {
+            Err(StreamAppendError::HigherVote(codec::vote_from_wire(Some(vote))?))
+        }
+    })
+}

@@ -1,0 +1,159 @@
+//! Splits large entries across several gRPC messages. The append request announces the payload
+//! size, and the chunks follow.
+//!
+//! ```text
+//! request   vote, prev, commit; entry 7: 3 MB to follow; entry 8: 5 bytes, here
+//! chunk     256 KiB of entry 7
+//! …
+//! chunk     the rest of entry 7, which completes the request
+//! ```
+//!
+//! A single message would be encoded and decoded in one step, which blocks both node threads for a
+//! large fraction of a second for hundreds of megabytes. Chunks are produced only as the connection
+//! has room for them.
+
+use bytes::Bytes;
+use futures::stream::{self, Stream, StreamExt as _};
+use quoris_proto::raft as wire;
+use tonic::Status;
+
+use crate::types::ENTRY_BYTES_MAX;
+
+/// Payloads up to this size are sent inside their request.
+const INLINE_BYTES_MAX: usize = 512 << 10;
+const CHUNK_BYTES: usize = 256 << 10;
+
+/// Splits a request into the messages to send.
+pub(super) fn split(mut request: wire::AppendRequest) -> impl Stream<Item = wire::AppendRequest> {
+    let large = request.entries.iter_mut().filter(|entry| entry.payload.len() > INLINE_BYTES_MAX);
+    let payloads: Vec<_> = large.map(announce).collect();
+    stream::iter(std::iter::once(request).chain(payloads.into_iter().flat_map(chunk_messages)))
+}
+
+fn announce(entry: &mut wire::Entry) -> Bytes {
+    let payload = std::mem::take(&mut entry.payload);
+    entry.set_kind(wire::entry::Kind::BatchInPieces);
+    entry.bytes_to_follow = payload.len() as u64;
+    payload
+}
+
+fn chunk_messages(mut payload: Bytes) -> impl Iterator<Item = wire::AppendRequest> {
+    let pieces = std::iter::from_fn(move || {
+        let piece = payload.split_to(CHUNK_BYTES.min(payload.len()));
+        (!piece.is_empty()).then_some(piece)
+    });
+    pieces.map(|piece| wire::AppendRequest { piece, ..Default::default() })
+}
+
+/// Reassembles requests from received messages. The stream ends after an error.
+pub(crate) fn reassemble(
+    messages: impl Stream<Item = Result<wire::AppendRequest, Status>> + Send + 'static,
+) -> impl Stream<Item = Result<wire::AppendRequest, Status>> + Send + 'static {
+    stream::unfold(Some(Box::pin(messages)), |messages| async {
+        let mut messages = messages?;
+        let request = match messages.next().await? {
+            Ok(request) => complete(request, &mut messages).await,
+            Err(status) => Err(status),
+        };
+        let rest = request.is_ok().then_some(messages);
+        Some((request, rest))
+    })
+}
+
+async fn complete(
+    mut request: wire::AppendRequest,
+    messages: &mut (impl Stream<Item = Result<wire::AppendRequest, Status>> + Unpin),
+) -> Result<wire::AppendRequest, Status> {
+    if !request.piece.is_empty() {
+        return Err(Status::invalid_argument("unexpected chunk without a request"));
+    }
+    for entry in &mut request.entries {
+        if entry.kind() == wire::entry::Kind::BatchInPieces {
+            entry.payload = read_payload(entry.bytes_to_follow, messages).await?;
+            entry.bytes_to_follow = 0;
+            entry.set_kind(wire::entry::Kind::Batch);
+        }
+    }
+    Ok(request)
+}
+
+async fn read_payload(
+    announced: u64,
+    messages: &mut (impl Stream<Item = Result<wire::AppendRequest, Status>> + Unpin),
+) -> Result<Bytes, Status> {
+    if announced > ENTRY_BYTES_MAX as u64 {
+        return Err(Status::invalid_argument("the entry exceeds the size limit"));
+    }
+    let announced = announced as usize;
+    // Untouched pages of the allocation use no physical memory.
+    let mut payload = Vec::with_capacity(announced);
+    while payload.len() < announced {
+        let message = messages.next().await;
+        let piece = message.ok_or_else(|| Status::aborted("fewer bytes than announced"))??.piece;
+        if piece.is_empty() || piece.len() > announced - payload.len() {
+            return Err(Status::invalid_argument("the chunk does not match the announced size"));
+        }
+        payload.extend_from_slice(&piece);
+    }
+    Ok(payload.into())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn entry(index: u64, len: usize) -> wire::Entry {
+        let payload: Vec<u8> = (0..len).map(|at| (at * 31 + at / 7919) as u8).collect();
+        let mut entry = wire::Entry { index, payload: payload.into(), ..Default::default() };
+        entry.set_kind(wire::entry::Kind::Batch);
+        entry
+    }
+
+    fn requests() -> Vec<wire::AppendRequest> {
+        let sizes =
+            [vec![], vec![5, 3 << 20, 0, INLINE_BYTES_MAX + 1], vec![INLINE_BYTES_MAX], vec![9]];
+        let request = |sizes: Vec<usize>| wire::AppendRequest {
+            vote: Some(wire::Vote { term: 3, node: 1, committed: true }),
+            entries: (7..).zip(sizes).map(|(index, len)| entry(index, len)).collect(),
+            ..Default::default()
+        };
+        sizes.into_iter().map(request).collect()
+    }
+
+    async fn received(messages: Vec<wire::AppendRequest>) -> Vec<Result<wire::AppendRequest, ()>> {
+        let messages = stream::iter(messages.into_iter().map(Ok));
+        reassemble(messages).map(|request| request.map_err(|_| ())).collect().await
+    }
+
+    #[tokio::test]
+    async fn requests_round_trip_in_bounded_messages() {
+        let messages: Vec<_> = stream::iter(requests()).flat_map(split).collect().await;
+        assert!(messages.iter().all(|it| prost::Message::encoded_len(it) < INLINE_BYTES_MAX + 100));
+        let expected: Vec<_> = requests().into_iter().map(Ok).collect();
+        assert_eq!(received(messages).await, expected);
+    }
+
+    #[tokio::test]
+    async fn unannounced_chunk_ends_the_stream() {
+        let messages: Vec<_> = stream::iter(requests()).flat_map(split).collect().await;
+        let piece = |len| wire::AppendRequest { piece: vec![1; len].into(), ..Default::default() };
+        let announced = |bytes_to_follow| {
+            let mut entry = wire::Entry { bytes_to_follow, ..Default::default() };
+            entry.set_kind(wire::entry::Kind::BatchInPieces);
+            wire::AppendRequest { entries: vec![entry], ..Default::default() }
+        };
+        let bad = [
+            vec![piece(1)],
+            vec![announced(3), piece(4)],
+            vec![announced(3), piece(2), announced(0)],
+            vec![announced(3), piece(2)],
+            vec![announced(u64::MAX), piece(2)],
+        ];
+        for bad in bad {
+            let count = bad.len();
+            let all = [bad, messages.clone()].concat();
+            assert_eq!(received(all[..count].to_vec()).await, [Err(())]);
+            assert_eq!(received(all).await.len(), 1);
+        }
+    }
+}

@@ -1,0 +1,123 @@
+//! Decides when to poll openraft for the next append request to a follower.
+//!
+//! The commit index is piggybacked on the next entries. Without new entries, openraft creates an
+//! empty request for it, which costs the leader and the follower as much as a batch does and would
+//! make up half of all messages under load. openraft is therefore polled only when the log has
+//! unsent entries. For a commit index alone, it is polled after [`COMMIT_DELAY`], and only once all
+//! in-flight requests have been answered.
+//!
+//! The latter condition also protects the lease. openraft treats the reply to an earlier request
+//! with the same last index as an acknowledgment of the later, empty one. It would then count the
+//! lease from the send time of a request that the follower may never have received.
+
+use std::future::Future as _;
+use std::pin::Pin;
+use std::task::Context;
+use std::time::Duration;
+
+use openraft::raft::AppendEntriesRequest;
+use tokio::time::{Instant, Sleep, sleep_until};
+
+use crate::log::LogBounds;
+use crate::types::TypeConfig;
+
+/// How long a commit index waits for entries to be sent with. Longer than it takes to fill a batch,
+/// but short for a reader on a follower.
+const COMMIT_DELAY: Duration = Duration::from_millis(1);
+
+/// Pacing state of one session.
+pub(super) struct Pacer {
+    log_bounds: LogBounds,
+    /// The last sent index plus one.
+    sent: u64,
+    /// Whether openraft has returned `Pending` since the last request.
+    is_drained: bool,
+    /// Expires when openraft may be polled without new entries.
+    commit_timer: Option<Pin<Box<Sleep>>>,
+}
+
+impl Pacer {
+    pub(super) fn new(log_bounds: LogBounds) -> Self {
+        Self { log_bounds, sent: 0, is_drained: false, commit_timer: None }
+    }
+
+    /// Whether to poll openraft for a request now. If not, the task is woken by the timer, by a
+    /// reply, or by openraft when there are new entries.
+    pub(super) fn should_poll(&mut self, cx: &mut Context<'_>, is_busy: bool) -> bool {
+        if !self.is_drained || self.log_bounds.end() > self.sent {
+            return true;
+        }
+        // The reply wakes the task too.
+        !is_busy && self.commit_timer.as_mut().is_none_or(|it| it.as_mut().poll(cx).is_ready())
+    }
+
+    /// Records that openraft had no request and has registered the task's waker.
+    pub(super) fn on_pending(&mut self) {
+        self.is_drained = true;
+    }
+
+    pub(super) fn on_sent(&mut self, request: &AppendEntriesRequest<TypeConfig>) {
+        let last = request.entries.last().map(|entry| entry.log_id).or(request.prev_log_id);
+        self.sent = last.map_or(0, |id| id.index + 1);
+        self.is_drained = false;
+        let end = Instant::now() + COMMIT_DELAY;
+        match &mut self.commit_timer {
+            Some(timer) => timer.as_mut().reset(end),
+            None => self.commit_timer = Some(Box::pin(sleep_until(end))),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::task::Waker;
+
+    use openraft::EntryPayload;
+
+    use super::*;
+    use crate::types::{Entry, LogId, Vote};
+
+    fn request(entries: std::ops::Range<u64>) -> AppendEntriesRequest<TypeConfig> {
+        let at = |index| LogId::new_term_index(1, index);
+        let entry = |index| Entry { log_id: at(index), payload: EntryPayload::Blank };
+        AppendEntriesRequest {
+            vote: Vote::new_committed(1, 1),
+            prev_log_id: entries.start.checked_sub(1).map(at),
+            leader_commit: None,
+            entries: entries.map(entry).collect(),
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn commit_only_request_waits_for_replies_and_delay() {
+        let mut cx = Context::from_waker(Waker::noop());
+        let log_bounds = LogBounds::default();
+        let mut pacer = Pacer::new(log_bounds.clone());
+        assert!(pacer.should_poll(&mut cx, false), "a session begins with a request");
+        log_bounds.set_last(Some(2));
+        pacer.on_sent(&request(0..3));
+        assert!(pacer.should_poll(&mut cx, true), "openraft must be polled to register the waker");
+        pacer.on_pending();
+        assert!(!pacer.should_poll(&mut cx, false));
+        tokio::time::sleep(COMMIT_DELAY * 2).await;
+        assert!(!pacer.should_poll(&mut cx, true));
+        assert!(pacer.should_poll(&mut cx, false));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn new_entries_are_sent_without_delay() {
+        let mut cx = Context::from_waker(Waker::noop());
+        let log_bounds = LogBounds::default();
+        log_bounds.set_last(Some(2));
+        let mut pacer = Pacer::new(log_bounds.clone());
+        pacer.on_sent(&request(0..3));
+        pacer.on_pending();
+        assert!(!pacer.should_poll(&mut cx, true));
+        log_bounds.set_last(Some(3));
+        assert!(pacer.should_poll(&mut cx, true));
+        // An empty request implies that all earlier entries have been sent.
+        pacer.on_sent(&request(4..4));
+        pacer.on_pending();
+        assert!(!pacer.should_poll(&mut cx, true));
+    }
+}

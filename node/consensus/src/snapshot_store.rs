@@ -1,0 +1,392 @@
+//! Stores a group's snapshots: in files for a shard, and in the metadata store for the small
+//! topology group.
+//!
+//! A snapshot may be larger than the free memory. It is therefore written and read in chunks, on
+//! another thread if there is one, and passed around as an open file.
+
+use std::any::Any;
+use std::io;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use prost::Message;
+use quoris_proto::raft as wire;
+use quoris_storage::{Meta, SnapshotError, SnapshotFile, SnapshotWriter, Snapshots};
+use tokio::sync::mpsc;
+use tokio::task::JoinHandle;
+
+use crate::codec::{self, Malformed};
+use crate::load_progress::LoadProgress;
+use crate::types::{GroupId, LogId, SnapshotMeta};
+use crate::env::Offload;
+
+/// The previous snapshot is kept as a fallback, in case the newest is corrupt and the log still
+/// reaches back far enough.
+const FILES_KEPT: usize = 2;
+
+/// Size of one read when a snapshot is sent.
+const CHUNK_BYTES: usize = 1 << 20;
+
+/// Capacity of the writer thread's queue. It applies backpressure when the disk is slower than the
+/// node.
+const QUEUED_CHUNKS_MAX: usize = 4;
+
+/// A group's serialized state at one log position.
+#[derive(Clone, Debug)]
+pub enum SnapshotData {
+    Bytes(Bytes),
+    /// An open file, which stays readable after it is deleted.
+    File(SnapshotFile),
+}
+
+impl SnapshotData {
+    pub(crate) fn len(&self) -> u64 {
+        match self {
+            Self::Bytes(bytes) => bytes.len() as u64,
+            Self::File(file) => file.file_bytes(),
+        }
+    }
+
+    /// Distinguishes this snapshot from others at the same log position. Zero for one in memory.
+    pub(crate) fn checksum(&self) -> io::Result<u64> {
+        match self {
+            Self::Bytes(_) => Ok(0),
+            Self::File(file) => Ok(file.checksum()?),
+        }
+    }
+
+    /// Feeds the state to `loader`. The inner error means that the snapshot is corrupt.
+    fn read_into(
+        &self,
+        loader: &mut dyn SnapshotLoader,
+        progress: &LoadProgress,
+    ) -> io::Result<anyhow::Result<()>> {
+        match self {
+            Self::Bytes(bytes) => Ok(loader.feed(bytes)),
+            Self::File(file) => {
+                let take = |bytes: &[u8]| {
+                    if !progress.advance(bytes.len()) {
+                        return Err("loading was canceled".to_owned());
+                    }
+                    loader.feed(bytes).map_err(|error| format!("{error:#}"))
+                };
+                match file.read_state(take) {
+                    Ok(()) => Ok(Ok(())),
+                    Err(corruption @ SnapshotError::Corrupt { .. }) => Ok(Err(corruption.into())),
+                    Err(error) => Err(error.into()),
+                }
+            }
+        }
+    }
+
+    /// Returns the raw bytes at `offset` for a transfer. Empty at the end.
+    pub(crate) fn chunk(&self, offset: u64) -> io::Result<Bytes> {
+        match self {
+            Self::Bytes(bytes) => {
+                let end = bytes.len().min(offset as usize + CHUNK_BYTES);
+                Ok(bytes.slice(offset as usize..end))
+            }
+            Self::File(file) => Ok(file.chunk(offset, CHUNK_BYTES)?),
+        }
+    }
+}
+
+/// Decodes a snapshot incrementally. May run on any thread.
+pub trait SnapshotLoader: Any + Send {
+    /// Consumes the next bytes of the snapshot.
+    ///
+    /// # Errors
+    /// Returns an error if the bytes are not a valid snapshot.
+    fn feed(&mut self, bytes: &[u8]) -> anyhow::Result<()>;
+}
+
+/// Verifies chunk by chunk, on the writer thread, that a snapshot would load. A snapshot that fails
+/// is discarded, so the log is not purged.
+pub trait SnapshotVerifier: Send {
+    /// Consumes the next chunk. A record that spans several chunks ends at a chunk boundary.
+    ///
+    /// # Errors
+    /// Returns the error that loading the snapshot would give.
+    fn feed(&mut self, chunk: &[u8], is_inside_record: bool) -> anyhow::Result<()>;
+
+    /// Ends the verification after the last chunk.
+    ///
+    /// # Errors
+    /// As for [`SnapshotVerifier::feed`].
+    fn finish(self: Box<Self>) -> anyhow::Result<()>;
+}
+
+/// A loader for small states that buffers the whole snapshot in memory.
+#[derive(Debug, Default)]
+pub struct BufferLoader(pub Vec<u8>);
+
+impl SnapshotLoader for BufferLoader {
+    fn feed(&mut self, bytes: &[u8]) -> anyhow::Result<()> {
+        self.0.extend_from_slice(bytes);
+        Ok(())
+    }
+}
+
+/// Storage for a group's snapshots. Cheap to clone.
+#[derive(Clone)]
+pub(crate) enum SnapshotStore {
+    Files { snapshots: Snapshots, group: GroupId, offload: Offload },
+    Meta { meta: Arc<dyn Meta>, key: Vec<u8> },
+}
+
+impl SnapshotStore {
+    pub(crate) fn in_files(snapshots: Snapshots, group: GroupId, offload: Offload) -> Self {
+        Self::Files { snapshots, group, offload }
+    }
+
+    pub(crate) fn in_meta(meta: Arc<dyn Meta>, group: &GroupId) -> Self {
+        Self::Meta { meta, key: format!("raft/{group}/snapshot").into_bytes() }
+    }
+
+    pub(crate) fn offload(&self) -> Offload {
+        match self {
+            Self::Files { offload, .. } => *offload,
+            Self::Meta { .. } => Offload::Inline,
+        }
+    }
+
+    /// Starts writing a snapshot.
+    pub(crate) fn begin(
+        &self,
+        meta: &SnapshotMeta,
+        verifier: Option<Box<dyn SnapshotVerifier>>,
+    ) -> io::Result<SnapshotSink> {
+        let Self::Files { snapshots, group, offload } = self else {
+            return Ok(SnapshotSink::Bytes(Vec::new()));
+        };
+        let last = meta.last_log_id.expect("a snapshot covers at least one entry");
+        let meta = quoris_storage::SnapshotMeta {
+            group: group.0.clone(),
+            index: last.index,
+            term: last.leader_id.term,
+            membership: codec::stored_membership_to_bytes(&meta.last_membership).into(),
+        };
+        let writer = CheckedWriter { file: snapshots.begin(&meta)?, verifier };
+        if *offload == Offload::Inline {
+            let (writer, snapshots) = (Box::new(writer), snapshots.clone());
+            return Ok(SnapshotSink::Inline { writer, snapshots });
+        }
+        let (chunks, queue) = mpsc::channel(QUEUED_CHUNKS_MAX);
+        let (offload, snapshots) = (*offload, snapshots.clone());
+        let written = tokio::spawn(async move {
+            offload.run(move || write_all(writer, &snapshots, queue)).await?
+        });
+        Ok(SnapshotSink::Thread { chunks, written })
+    }
+
+    /// Durably adds a written or received snapshot to the store.
+    pub(crate) fn persist(&self, meta: &SnapshotMeta, snapshot: &SnapshotData) -> io::Result<()> {
+        match (self, snapshot) {
+            (Self::Meta { meta: store, key }, SnapshotData::Bytes(bytes)) => {
+                Ok(store.put_durable(key, &encode(meta, bytes))?)
+            }
+            (Self::Files { snapshots, .. }, SnapshotData::File(file)) => Ok(snapshots.adopt(file)?),
+            _ => Err(io::Error::other("snapshot does not match the group's storage kind")),
+        }
+    }
+
+    /// Opens the newest snapshot without loading its state.
+    pub(crate) fn newest(&self) -> io::Result<Option<(SnapshotMeta, SnapshotData)>> {
+        match self {
+            Self::Files { snapshots, .. } => {
+                let Some(file) = snapshots.latest()? else { return Ok(None) };
+                let found = file.meta();
+                let meta = SnapshotMeta {
+                    last_log_id: Some(LogId::new_term_index(found.term, found.index)),
+                    last_membership: codec::stored_membership_from_bytes(&found.membership)?,
+                };
+                Ok(Some((meta, SnapshotData::File(file))))
+            }
+            Self::Meta { meta, key } => match meta.get(key)? {
+                Some(value) => Ok(Some(decode(value.into())?)),
+                None => Ok(None),
+            },
+        }
+    }
+
+    /// Returns the index of the snapshot that precedes this one.
+    pub(crate) fn previous_index(&self, snapshot: &SnapshotData) -> io::Result<Option<u64>> {
+        match (self, snapshot) {
+            (Self::Files { snapshots, .. }, SnapshotData::File(file)) => Ok(snapshots.previous_index(file)?),
+            _ => Ok(None),
+        }
+    }
+
+    /// Lists the files that were quarantined as corrupt.
+    pub(crate) fn quarantined(&self) -> io::Result<Vec<PathBuf>> {
+        match self {
+            Self::Files { snapshots, .. } => Ok(snapshots.quarantined()?),
+            Self::Meta { .. } => Ok(Vec::new()),
+        }
+    }
+
+    /// Quarantines a corrupt snapshot. Returns false if the store does not support that.
+    pub(crate) fn quarantine(&self, snapshot: &SnapshotData) -> io::Result<bool> {
+        match (self, snapshot) {
+            (Self::Files { snapshots, .. }, SnapshotData::File(file)) => {
+                snapshots.quarantine(file)?;
+                Ok(true)
+            }
+            _ => Ok(false),
+        }
+    }
+
+    /// Feeds a snapshot to `loader`, off the node thread if possible. The inner error means that
+    /// the snapshot is corrupt.
+    pub(crate) async fn read(
+        &self,
+        snapshot: &SnapshotData,
+        mut loader: Box<dyn SnapshotLoader>,
+        progress: LoadProgress,
+    ) -> io::Result<anyhow::Result<Box<dyn SnapshotLoader>>> {
+        let snapshot = snapshot.clone();
+        let read = move || {
+            let read = snapshot.read_into(&mut *loader, &progress)?;
+            Ok(read.map(|()| loader))
+        };
+        self.offload().run(read).await?
+    }
+}
+
+/// Destination of a snapshot that is being written.
+pub(crate) enum SnapshotSink {
+    Bytes(Vec<u8>),
+    Inline { writer: Box<CheckedWriter>, snapshots: Snapshots },
+    Thread { chunks: mpsc::Sender<WriterMessage>, written: JoinHandle<io::Result<SnapshotFile>> },
+}
+
+pub(crate) enum WriterMessage {
+    Bytes { bytes: Vec<u8>, is_inside_record: bool },
+    End,
+}
+
+impl SnapshotSink {
+    /// Drains `chunk` into the snapshot. Waits while the writer thread's queue is full.
+    pub(crate) async fn write(
+        &mut self,
+        chunk: &mut Vec<u8>,
+        is_inside_record: bool,
+    ) -> io::Result<()> {
+        match self {
+            Self::Bytes(bytes) => bytes.append(chunk),
+            Self::Inline { writer, .. } => {
+                writer.write(chunk, is_inside_record)?;
+                chunk.clear();
+            }
+            Self::Thread { chunks: pieces, written } => {
+                let chunk = WriterMessage::Bytes { bytes: std::mem::take(chunk), is_inside_record };
+                if pieces.send(chunk).await.is_err() {
+                    // The thread ends early only on an error.
+                    return Err(written.await?.err().unwrap_or_else(stopped));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Completes the snapshot. A file is durable on return.
+    pub(crate) async fn finish(self) -> io::Result<SnapshotData> {
+        match self {
+            Self::Bytes(bytes) => Ok(SnapshotData::Bytes(bytes.into())),
+            Self::Inline { writer, snapshots } => Ok(SnapshotData::File(finish(*writer, &snapshots)?)),
+            Self::Thread { chunks: pieces, written } => {
+                // If the thread has failed, its result carries the error.
+                let _ = pieces.send(WriterMessage::End).await;
+                Ok(SnapshotData::File(written.await??))
+            }
+        }
+    }
+}
+
+fn stopped() -> io::Error {
+    io::Error::other("the snapshot writer thread has stopped")
+}
+
+/// Writes chunks until `End`. Abandons the file if the channel closes first.
+fn write_all(
+    mut writer: CheckedWriter,
+    snapshots: &Snapshots,
+    mut queue: mpsc::Receiver<WriterMessage>,
+) -> io::Result<SnapshotFile> {
+    loop {
+        match queue.blocking_recv() {
+            Some(WriterMessage::Bytes { bytes, is_inside_record }) => {
+                if let Err(error) = writer.write(&bytes, is_inside_record) {
+                    // A failed write may have removed the file already.
+                    let _ = writer.file.abandon();
+                    return Err(error);
+                }
+            }
+            Some(WriterMessage::End) => break,
+            None => {
+                writer.file.abandon()?;
+                return Err(stopped());
+            }
+        }
+    }
+    finish(writer, snapshots)
+}
+
+/// A snapshot file that is being written, and its verification.
+pub(crate) struct CheckedWriter {
+    file: SnapshotWriter,
+    verifier: Option<Box<dyn SnapshotVerifier>>,
+}
+
+impl CheckedWriter {
+    fn write(&mut self, chunk: &[u8], is_inside_record: bool) -> io::Result<()> {
+        if let Some(verifier) = &mut self.verifier {
+            verifier.feed(chunk, is_inside_record).map_err(|error| unloadable(&error))?;
+        }
+        Ok(self.file.write(chunk)?)
+    }
+}
+
+fn unloadable(error: &anyhow::Error) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, format!("the snapshot would not load: {error:#}"))
+}
+
+fn finish(writer: CheckedWriter, snapshots: &Snapshots) -> io::Result<SnapshotFile> {
+    if let Some(Err(error)) = writer.verifier.map(SnapshotVerifier::finish) {
+        writer.file.abandon()?;
+        return Err(unloadable(&error));
+    }
+    let file = writer.file.finish()?;
+    snapshots.prune(FILES_KEPT)?;
+    Ok(file)
+}
+
+/// Encodes a snapshot for the metadata store: a length-delimited header followed by the state.
+fn encode(meta: &SnapshotMeta, snapshot: &Bytes) -> Vec<u8> {
+    let header = wire::SnapshotHeader {
+        last: meta.last_log_id.map(codec::log_id_to_wire),
+        membership_at: meta.last_membership.log_id().map(codec::log_id_to_wire),
+        membership: Some(codec::membership_to_wire(meta.last_membership.membership())),
+        total_bytes: snapshot.len() as u64,
+        ..Default::default()
+    };
+    let mut value = header.encode_length_delimited_to_vec();
+    value.extend_from_slice(snapshot);
+    value
+}
+
+fn decode(mut value: Bytes) -> Result<(SnapshotMeta, SnapshotData), Malformed> {
+    let header = wire::SnapshotHeader::decode_length_delimited(&mut value)?;
+    if header.total_bytes != value.len() as u64 {
+        return Err(Malformed::Missing("part of the snapshot"));
+    }
+    let meta = SnapshotMeta {
+        last_log_id: header.last.map(codec::log_id_from_wire),
+        last_membership: codec::stored_membership_from_wire(
+            header.membership_at,
+            header.membership,
+        )?,
+    };
+    Ok((meta, SnapshotData::Bytes(value)))
+}

@@ -1,0 +1,222 @@
+//! Keeps a leader's heartbeats going while the node thread is stalled.
+//!
+//! One command, such as `KEYS *` on millions of keys or a long script, can block the node thread
+//! for a second, and the followers would conclude that the leader has failed. A watchdog thread
+//! therefore monitors a tick from the node thread. When the tick stops, the watchdog sends
+//! heartbeats over its own connections. They carry the leader's vote, but no entries and no commit
+//! index. This is always safe: a heartbeat only postpones elections, it does not extend the
+//! leader's lease because the replies are ignored, and followers reject one from an earlier term.
+//! The watchdog stops after `stall_max`, so a hung node loses its leadership.
+//!
+//! Followers stall too while they apply a slow write. A node thread that detects its own stall
+//! suspends campaigning briefly, so that it can first read the heartbeats that are queued in its
+//! sockets.
+//!
+//! A sole member needs no heartbeats, but members can be added at any time. The thread is therefore
+//! started when a group first has a second member.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
+
+use quoris_proto::raft as wire;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::time::Instant;
+
+use crate::network::peers::{Lane, Peers};
+use crate::election_gate::ElectionGate;
+use crate::timing::Timing;
+use crate::types::{GroupId, Raft, RaftId};
+
+/// How often the node thread ticks, and how often the watchdog checks the tick.
+const TICK_INTERVAL: Duration = Duration::from_millis(20);
+/// The watchdog starts sending heartbeats after this long without a tick.
+const STALL_THRESHOLD: Duration = Duration::from_millis(60);
+/// A node thread that has stalled for longer than this suspends campaigning.
+const CAMPAIGN_STALL_THRESHOLD: Duration = Duration::from_millis(100);
+/// How long campaigning stays suspended after a stall.
+const CAMPAIGN_PAUSE: Duration = Duration::from_millis(150);
+
+/// Unanswered heartbeats per follower. More would only add to the backlog of an overloaded follower.
+const IN_FLIGHT_MAX: usize = 8;
+
+/// Sends heartbeats on behalf of a stalled node thread. Cheap to clone.
+#[derive(Clone)]
+pub struct StallWatchdog(Arc<Shared>);
+
+/// Arguments for the watchdog thread, consumed when it starts.
+struct ThreadArgs {
+    peers: Peers,
+    interval: Duration,
+}
+
+struct Shared {
+    base: Instant,
+    /// Time of the last tick, in nanoseconds since `base`.
+    last_tick: AtomicU64,
+    stall_max_ms: AtomicU64,
+    is_stopped: AtomicBool,
+    groups: Mutex<BTreeMap<GroupId, WatchedGroup>>,
+    start: Mutex<Option<ThreadArgs>>,
+}
+
+struct WatchedGroup {
+    raft: Raft,
+    election_gate: ElectionGate,
+    heartbeats: Vec<Heartbeat>,
+}
+
+/// A heartbeat to one member.
+#[derive(Clone)]
+pub(crate) struct Heartbeat {
+    pub(crate) vote: wire::Vote,
+    pub(crate) route: wire::Route,
+}
+
+impl StallWatchdog {
+    /// Creates a watchdog without starting its thread. Not used in simulation.
+    pub fn new(peers: &Peers, timing: Timing, stall_max: Duration) -> Self {
+        // Followers may have shorter timeouts than this node.
+        let interval = timing.heartbeat.min(Timing::default().heartbeat);
+        let start = ThreadArgs { peers: peers.clone(), interval };
+        Self(Arc::new(Shared {
+            base: Instant::now(),
+            last_tick: AtomicU64::new(0),
+            stall_max_ms: AtomicU64::new(stall_max.as_millis() as u64),
+            is_stopped: AtomicBool::new(false),
+            groups: Mutex::default(),
+            start: Mutex::new(Some(start)),
+        }))
+    }
+
+    pub(crate) fn set_stall_max(&self, stall_max: Duration) {
+        self.0.stall_max_ms.store(stall_max.as_millis() as u64, Ordering::Relaxed);
+    }
+
+    /// Starts the watchdog thread unless it is running. Must be called on the node thread. The
+    /// watchdog stops when the calling runtime is dropped.
+    pub(crate) fn ensure_started(&self) {
+        let Some(start) = self.0.start.lock().expect("no panic while held").take() else { return };
+        if let Err(error) = self.start(&start) {
+            tracing::error!(%error, "failed to start the heartbeat watchdog thread");
+        }
+    }
+
+    #[expect(clippy::disallowed_methods, reason = "the watchdog must run outside the node thread")]
+    fn start(&self, start: &ThreadArgs) -> io::Result<()> {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+        let peers = start.peers.with_new_connections();
+        let watch = watch(Arc::clone(&self.0), peers, start.interval);
+        std::thread::Builder::new()
+            .name("quoris-pulse".to_owned())
+            .spawn(move || runtime.block_on(watch))?;
+        tokio::spawn(tick_loop(StopGuard(Arc::clone(&self.0))));
+        Ok(())
+    }
+
+    pub(crate) fn register(&self, group: &GroupId, raft: Raft, election_gate: ElectionGate) {
+        let watched = WatchedGroup { raft, election_gate, heartbeats: Vec::new() };
+        self.0.groups().insert(group.clone(), watched);
+    }
+
+    pub(crate) fn unregister(&self, group: &GroupId) {
+        self.0.groups().remove(group);
+    }
+
+    /// Sets the heartbeats to send for `group` during a stall. Empty unless this node is the
+    /// leader.
+    pub(crate) fn set_heartbeats(&self, group: &GroupId, heartbeats: Vec<Heartbeat>) {
+        if let Some(watched) = self.0.groups().get_mut(group) {
+            watched.heartbeats = heartbeats;
+        }
+    }
+}
+
+impl Shared {
+    fn groups(&self) -> MutexGuard<'_, BTreeMap<GroupId, WatchedGroup>> {
+        self.groups.lock().expect("no panic while held")
+    }
+
+    fn tick(&self) {
+        let now = self.base.elapsed().as_nanos() as u64;
+        self.last_tick.store(now, Ordering::Relaxed);
+    }
+
+    fn since_last_tick(&self) -> Duration {
+        let tick = Duration::from_nanos(self.last_tick.load(Ordering::Relaxed));
+        self.base.elapsed().saturating_sub(tick)
+    }
+
+    fn allow_campaigns(&self, may: bool) {
+        for watched in self.groups().values() {
+            let may = may && watched.election_gate.may_campaign();
+            watched.raft.runtime_config().elect(may);
+        }
+    }
+}
+
+/// Stops the watchdog thread when the node thread's runtime is dropped.
+struct StopGuard(Arc<Shared>);
+
+impl Drop for StopGuard {
+    fn drop(&mut self) {
+        self.0.is_stopped.store(true, Ordering::Relaxed);
+    }
+}
+
+/// Runs on the node thread.
+async fn tick_loop(node: StopGuard) {
+    let mut paused_until = None;
+    loop {
+        let before = Instant::now();
+        node.0.tick();
+        tokio::time::sleep(TICK_INTERVAL).await;
+        let now = Instant::now();
+        if now - before > CAMPAIGN_STALL_THRESHOLD {
+            node.0.allow_campaigns(false);
+            paused_until = Some(now + CAMPAIGN_PAUSE);
+        } else if paused_until.is_some_and(|until| now >= until) {
+            node.0.allow_campaigns(true);
+            paused_until = None;
+        }
+    }
+}
+
+/// Runs on the watchdog thread.
+async fn watch(node: Arc<Shared>, peers: Peers, interval: Duration) {
+    let mut last_sent = Instant::now();
+    let mut in_flight = BTreeMap::<RaftId, Arc<Semaphore>>::new();
+    while !node.is_stopped.load(Ordering::Relaxed) {
+        tokio::time::sleep(TICK_INTERVAL).await;
+        let stall = node.since_last_tick();
+        let stall_max = Duration::from_millis(node.stall_max_ms.load(Ordering::Relaxed));
+        if stall < STALL_THRESHOLD || stall > stall_max || last_sent.elapsed() < interval {
+            continue;
+        }
+        last_sent = Instant::now();
+        let heartbeats: Vec<_> =
+            node.groups().values().flat_map(|watched| watched.heartbeats.clone()).collect();
+        for heartbeat in heartbeats {
+            let slots = in_flight.entry(heartbeat.route.to);
+            let slots = slots.or_insert_with(|| Arc::new(Semaphore::new(IN_FLIGHT_MAX)));
+            if let Ok(slot) = Arc::clone(slots).try_acquire_owned() {
+                tokio::spawn(send(peers.clone(), heartbeat, slot));
+            }
+        }
+    }
+}
+
+async fn send(peers: Peers, heartbeat: Heartbeat, _slot: OwnedSemaphorePermit) {
+    let Ok(mut client) = peers.raft(heartbeat.route.to, Lane::Control) else { return };
+    let request = wire::AppendRequest {
+        route: Some(heartbeat.route),
+        vote: Some(heartbeat.vote),
+        ..Default::default()
+    };
+    // The reply is ignored, but the stream must stay open until the follower has read the request.
+    if let Ok(replies) = client.append_stream(tokio_stream::once(request)).await {
+        let _ = replies.into_inner().message().await;
+    }
+}

@@ -1,0 +1,126 @@
+//! Measures failover time after a leader crash. Time is simulated and advances only while all tasks
+//! are idle.
+
+mod common;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::net::SocketAddr;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use common::{TestAddressBook, NodeConfig, RecordingMachine, Node, Setup};
+use quoris_consensus::{RaftId, Timing, Transport};
+use tokio::io::DuplexStream;
+use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
+use tokio::task::LocalSet;
+use tokio::time::Instant;
+
+/// An in-memory network with one port per node. A closed port refuses connections.
+#[derive(Clone, Default)]
+struct MemoryNetwork(Arc<Mutex<BTreeMap<SocketAddr, UnboundedSender<DuplexStream>>>>);
+
+impl Transport for MemoryNetwork {
+    type Stream = DuplexStream;
+    type Listener = UnboundedReceiver<DuplexStream>;
+
+    async fn connect(&self, address: &str) -> io::Result<DuplexStream> {
+        let address: SocketAddr = address.parse().expect("nodes have addresses");
+        let (ours, theirs) = tokio::io::duplex(1 << 20);
+        let listener = self.0.lock().unwrap().get(&address).cloned();
+        let is_taken = listener.is_some_and(|listener| listener.send(theirs).is_ok());
+        is_taken.then_some(ours).ok_or(io::ErrorKind::ConnectionRefused.into())
+    }
+
+    async fn bind(&self, address: SocketAddr) -> io::Result<Self::Listener> {
+        let (connect, listener) = unbounded_channel();
+        self.0.lock().unwrap().insert(address, connect);
+        Ok(listener)
+    }
+
+    async fn accept(listener: &mut Self::Listener) -> io::Result<(DuplexStream, SocketAddr)> {
+        match listener.recv().await {
+            Some(stream) => Ok((stream, ([127, 0, 0, 1], 1).into())),
+            None => std::future::pending().await,
+        }
+    }
+}
+
+struct Cluster {
+    network: MemoryNetwork,
+    configs: BTreeMap<RaftId, NodeConfig>,
+    nodes: BTreeMap<RaftId, Node>,
+}
+
+impl Cluster {
+    async fn start() -> Cluster {
+        let (book, setup) = (TestAddressBook::default(), Setup::default());
+        let configs: BTreeMap<_, _> = (1..=3).map(|id| (id, NodeConfig::new(id, &book, &setup))).collect();
+        let mut cluster = Cluster { network: MemoryNetwork::default(), configs, nodes: BTreeMap::new() };
+        for id in 1..=3 {
+            let address = ([127, 0, 0, 1], 1000 + id as u16).into();
+            book.0.lock().unwrap().insert(id, address);
+            cluster.start_node(id).await;
+        }
+        cluster.nodes[&1].group.initialize(BTreeSet::from([1, 2, 3])).await.unwrap();
+        cluster
+    }
+
+    fn address(&self, id: RaftId) -> SocketAddr {
+        self.configs[&id].book.0.lock().unwrap()[&id]
+    }
+
+    async fn start_node(&mut self, id: RaftId) {
+        let listener = self.network.bind(self.address(id)).await.unwrap();
+        let start = self.configs[&id].start_over(&self.network, listener, RecordingMachine::default());
+        let node = start.await;
+        self.nodes.insert(id, node);
+    }
+
+    async fn leader(&self) -> RaftId {
+        loop {
+            let mut nodes = self.nodes.values();
+            if let Some(node) = nodes.find(|node| node.group.watch().borrow().is_ready) {
+                return node.id;
+            }
+            tokio::time::sleep(Duration::from_millis(1)).await;
+        }
+    }
+
+    /// Kills the leader of an idle group and returns the time until another is ready. With
+    /// `is_open`, an unresponsive listener takes over its port immediately.
+    async fn outage(&mut self, is_open: bool) -> Duration {
+        let leader = self.leader().await;
+        tokio::time::sleep(Duration::from_secs(2)).await;
+        assert_eq!(self.leader().await, leader, "no election happens while the leader is alive");
+        let node = self.nodes.remove(&leader).unwrap();
+        let begun = Instant::now();
+        node.kill(&self.configs[&leader]).await;
+        let squatter = self.network.bind(self.address(leader)).await.unwrap();
+        let squatter = is_open.then_some(squatter);
+        self.leader().await;
+        let outage = begun.elapsed();
+        drop(squatter);
+        self.start_node(leader).await;
+        outage
+    }
+}
+
+#[test]
+fn closed_port_shortens_failover_to_the_lease() {
+    let mut builder = tokio::runtime::Builder::new_current_thread();
+    let runtime = builder.enable_all().start_paused(true).build().unwrap();
+    LocalSet::new().block_on(&runtime, async {
+        let mut cluster = Cluster::start().await;
+        let Timing { heartbeat, election_min, election_max } = Timing::default();
+        // The lease began with the last heartbeat.
+        let lease = election_max.saturating_sub(heartbeat * 2);
+        for _ in 0..3 {
+            let outage = cluster.outage(false).await;
+            assert!(outage >= lease, "a leader was elected before the lease expired: {outage:?}");
+            assert!(outage < election_max + heartbeat, "{outage:?}");
+            let outage = cluster.outage(true).await;
+            assert!(outage >= lease + election_min, "an open port must not shorten the election timeout: {outage:?}");
+        }
+    });
+}

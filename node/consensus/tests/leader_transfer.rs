@@ -1,0 +1,100 @@
+//! Leadership transfer under write load.
+
+#[path = "common/cluster.rs"]
+mod cluster;
+mod common;
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::time::Duration;
+
+use cluster::Cluster;
+use common::{Setup, run};
+use quoris_consensus::GroupError;
+
+#[test]
+fn transfer_waits_for_in_flight_writes() {
+    run(async {
+        let cluster = Cluster::start(3, Setup::default()).await;
+        cluster.write("before").await;
+        let old = cluster.leader().await;
+        let target = 1 + old.id % 3;
+        let is_idle = Arc::new(AtomicBool::new(false));
+        let flag = Arc::clone(&is_idle);
+        old.group.set_idle_check(move || flag.load(Ordering::Relaxed));
+
+        let mut transfer = Box::pin(old.group.transfer_leader(target));
+        while !old.group.is_transferring_leadership() {
+            assert!(futures::poll!(&mut transfer).is_pending());
+            tokio::time::sleep(Duration::from_millis(1)).await;
+        }
+        let second = old.group.transfer_leader(target).await;
+        assert!(matches!(second, Err(GroupError::Refused(_))), "one at a time: {second:?}");
+        let refused = transfer.await;
+        assert!(matches!(refused, Err(GroupError::Refused(_))), "{refused:?}");
+        assert!(!old.group.is_transferring_leadership());
+        old.propose("it still leads").await.unwrap();
+
+        is_idle.store(true, Ordering::Relaxed);
+        old.group.transfer_leader(target).await.unwrap();
+        assert_eq!(old.group.leader(), Some(target));
+        cluster.write("after").await;
+        cluster.agrees_on(3).await;
+    });
+}
+
+#[test]
+fn writes_held_during_transfers_never_fail() {
+    run(async {
+        let cluster = Cluster::start(3, Setup::default()).await;
+        let in_flight = Arc::new(AtomicUsize::new(0));
+        for node in cluster.nodes.values() {
+            let in_flight = Arc::clone(&in_flight);
+            node.group.set_idle_check(move || in_flight.load(Ordering::Relaxed) == 0);
+        }
+        let is_done = AtomicBool::new(false);
+        let write = async {
+            let mut written = 0;
+            while !is_done.load(Ordering::Relaxed) {
+                let leader = cluster.leader().await;
+                if leader.group.is_transferring_leadership() || !leader.group.is_leader() {
+                    tokio::time::sleep(Duration::from_millis(1)).await;
+                    continue;
+                }
+                in_flight.fetch_add(1, Ordering::Relaxed);
+                leader.propose(format!("{written}")).await.expect("no transfer was in progress");
+                in_flight.fetch_sub(1, Ordering::Relaxed);
+                written += 1;
+            }
+            written
+        };
+        let transfers = async {
+            for _ in 0..6 {
+                let leader = cluster.leader().await;
+                leader.group.transfer_leader(1 + leader.id % 3).await.unwrap();
+            }
+            is_done.store(true, Ordering::Relaxed);
+        };
+        let (written, ()) = tokio::join!(write, transfers);
+        cluster.agrees_on(written).await;
+    });
+}
+
+#[test]
+fn transfer_chooses_a_reachable_voter() {
+    run(async {
+        let mut cluster = Cluster::start(3, Setup::default()).await;
+        cluster.write("before").await;
+        let old = cluster.leader().await.id;
+        let (dead, alive) = (1 + old % 3, 1 + (old + 1) % 3);
+        cluster.kill(dead).await;
+        let group = cluster.nodes[&old].group.clone();
+        let no_candidate = group.transfer_to_best_voter(|_| false).await;
+        assert!(matches!(no_candidate, Err(GroupError::Refused(_))), "{no_candidate:?}");
+        group.transfer_to_best_voter(|_| true).await.unwrap();
+        assert_eq!(group.leader(), Some(alive));
+        let refused = cluster.nodes[&alive].group.transfer_leader(dead).await;
+        assert!(matches!(refused, Err(GroupError::Refused(_))), "{refused:?}");
+        cluster.write("after").await;
+    });
+}

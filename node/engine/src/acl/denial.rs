@@ -1,0 +1,45 @@
+//! ACL denials and their error messages.
+
+use alloc::borrow::ToOwned as _;
+use alloc::format;
+use alloc::string::String;
+
+use super::CatalogEntry;
+use crate::command::Args;
+
+/// The part of a request that is not permitted. If all selectors deny a request, the greatest value
+/// is reported.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Denial {
+    Command,
+    /// The key at this argument index.
+    Key(usize),
+    /// The channel at this argument index.
+    Channel(usize),
+}
+
+impl Denial {
+    /// Formats the message for the denied client, which omits key and channel names.
+    pub fn explain(self, user: &[u8], command: &CatalogEntry) -> String {
+        match self {
+            Self::Command => format!(
+                "User {} has no permissions to run the '{}' command",
+                String::from_utf8_lossy(user),
+                command.full_name()
+            ),
+            Self::Key(_) => "No permissions to access a key".to_owned(),
+            Self::Channel(_) => "No permissions to access a channel".to_owned(),
+        }
+    }
+
+    /// Formats the message for an administrator, which includes the key or channel name.
+    pub fn explain_verbose(self, user: &[u8], command: &CatalogEntry, args: &Args<'_>) -> String {
+        let (at, what) = match self {
+            Self::Command => return self.explain(user, command),
+            Self::Key(at) => (at, "key"),
+            Self::Channel(at) => (at, "channel"),
+        };
+        let [user, name] = [user, &args[at]].map(String::from_utf8_lossy);
+        format!("User {user} has no permissions to access the '{name}' {what}")
+    }
+}

@@ -1,0 +1,148 @@
+//! The permissions of an ACL user.
+
+use alloc::vec;
+use alloc::vec::Vec;
+
+use quoris_resp::split_words;
+
+use super::catalog::CommandCatalog;
+use super::selector::Selector;
+use super::{Denial, AclParseError, RuleFormat};
+use crate::command::{Args, Command};
+use crate::error::Result;
+
+/// A user's permissions: the union of a root selector and any additional selectors.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Permissions {
+    root: Selector,
+    others: Vec<Selector>,
+}
+
+impl Permissions {
+    /// Creates permissions for no commands and no keys, and for all channels or none.
+    pub fn new(all_channels: bool) -> Self {
+        Permissions { root: Selector::new(all_channels), others: Vec::new() }
+    }
+
+    pub fn root(&self) -> &Selector {
+        &self.root
+    }
+
+    /// Returns the selectors other than the root.
+    pub fn others(&self) -> &[Selector] {
+        &self.others
+    }
+
+    fn selectors(&self) -> impl Iterator<Item = &Selector> {
+        core::iter::once(&self.root).chain(&self.others)
+    }
+
+    /// Whether nothing is denied.
+    pub fn is_unlimited(&self) -> bool {
+        self.selectors().any(Selector::is_unlimited)
+    }
+
+    /// Applies one ACL rule. `all_channels` is the initial channel permission of a new selector.
+    ///
+    /// # Errors
+    /// Returns why the rule is invalid. The permissions are unchanged in that case.
+    pub fn apply(
+        &mut self,
+        rule: &[u8],
+        catalog: &CommandCatalog,
+        all_channels: bool,
+    ) -> Result<(), AclParseError> {
+        if rule.eq_ignore_ascii_case(b"clearselectors") {
+            self.others.clear();
+            return Ok(());
+        }
+        let [b'(', rules @ .., b')'] = rule else { return self.root.apply(rule, catalog) };
+        let mut selector = Selector::new(all_channels);
+        let (mut spans, mut words) = (Vec::new(), Vec::new());
+        // As in Redis, unbalanced quotes yield an empty selector.
+        if split_words(rules, &mut spans, &mut words).is_err() {
+            spans.clear();
+        }
+        for span in &spans {
+            selector.apply(span.of(&words), catalog)?;
+        }
+        self.others.push(selector);
+        Ok(())
+    }
+
+    /// Adds all selectors of `others`.
+    pub fn extend(&mut self, others: &Permissions) {
+        self.others.extend(others.selectors().cloned());
+    }
+
+    /// Removes a command from every selector. Unknown names are ignored.
+    pub fn forbid(&mut self, command: &str, catalog: &CommandCatalog) {
+        let rule = [b"-", command.as_bytes()].concat();
+        for selector in core::iter::once(&mut self.root).chain(&mut self.others) {
+            let _ = selector.apply(&rule, catalog);
+        }
+    }
+
+    /// Formats the rules that recreate these permissions.
+    pub fn describe(&self, rule_format: RuleFormat) -> Vec<u8> {
+        let mut text = self.root.describe(rule_format);
+        for selector in &self.others {
+            text.extend_from_slice(b" (");
+            text.extend(selector.describe(rule_format));
+            text.push(b')');
+        }
+        text
+    }
+
+    /// Checks a request. `number` is the command's number in the catalog.
+    ///
+    /// # Errors
+    /// Returns the command, key or channel that is denied.
+    #[inline]
+    pub fn check(&self, (number, command): (u16, &Command), args: &Args<'_>) -> Result<(), Denial> {
+        let Err(mut denial) = self.root.check((number, command), args) else { return Ok(()) };
+        for selector in &self.others {
+            let Err(other) = selector.check((number, command), args) else { return Ok(()) };
+            denial = denial.max(other);
+        }
+        Err(denial)
+    }
+
+    /// Checks options that read undeclared keys, which require read access to all keys.
+    ///
+    /// # Errors
+    /// Returns Redis's error for a denied `BY` or `GET` option of `SORT`.
+    pub fn check_pattern_options(&self, (number, command): (u16, &Command), args: &Args<'_>) -> Result {
+        let Some(error) = crate::commands::reads_by_pattern(command, args) else { return Ok(()) };
+        let may = |selector: &Selector| {
+            selector.reads_all_keys() && selector.check((number, command), args).is_ok()
+        };
+        if self.selectors().any(may) { Ok(()) } else { Err(error) }
+    }
+
+    /// Whether a client may stay subscribed to a channel, or to a pattern.
+    pub fn allow_channel(&self, channel: &[u8], is_pattern: bool) -> bool {
+        self.selectors().any(|selector| selector.allows_channel(channel, is_pattern))
+    }
+
+    /// Serializes each selector for a log entry, naming commands instead of categories.
+    pub fn encode(&self, catalog: &CommandCatalog) -> Vec<Vec<u8>> {
+        self.selectors().map(|selector| selector.encode(catalog)).collect()
+    }
+
+    /// Parses the output of [`encode`](Self::encode). Rules for commands that this release lacks
+    /// are ignored.
+    pub fn decode<'a>(texts: impl Iterator<Item = &'a [u8]>, catalog: &CommandCatalog) -> Self {
+        let read = |text: &[u8]| {
+            let mut selector = Selector::new(false);
+            for rule in text.split(|byte| *byte == b' ').filter(|rule| !rule.is_empty()) {
+                let _ = selector.apply(rule, catalog);
+            }
+            selector
+        };
+        let mut selectors: vec::IntoIter<Selector> =
+            texts.map(read).collect::<Vec<_>>().into_iter();
+        let root = selectors.next().unwrap_or_else(|| Selector::new(false));
+        Permissions { root, others: selectors.collect() }
+    }
+}

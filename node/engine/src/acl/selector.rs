@@ -1,0 +1,321 @@
+//! ACL selectors: a set of commands, and the keys and channels they may be used on.
+
+use alloc::borrow::ToOwned as _;
+use alloc::format;
+use alloc::string::String;
+use alloc::vec;
+use alloc::vec::Vec;
+use core::fmt::Write as _;
+
+use super::catalog::CommandCatalog;
+use super::patterns::{Access, KeyPattern, Pattern, RuleFormat};
+use super::{Denial, AclParseError, has_whitespace};
+use crate::command::{Args, Command, Run};
+use crate::spec::{Categories, Channels, Flags};
+
+const BITS: usize = u64::BITS as usize;
+
+/// The category and the commands of Redis 8.8's array type, which Quoris does not have. Rules that name
+/// them are kept but match nothing, so that ACL files can move in both directions.
+const ABSENT: &str = "@array arcount ardel ardelrange arget argetrange argrep arinfo arinsert \
+                      arlastitems arlen armget armset arnext arop arring arscan arseek arset";
+
+/// Permissions that are evaluated together: commands, key patterns and channel patterns.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[expect(clippy::struct_excessive_bools, reason = "independent permissions")]
+pub struct Selector {
+    /// One bit per command, indexed by catalog number.
+    commands: Vec<u64>,
+    /// Every bit in `commands` is set.
+    all_commands: bool,
+    /// The rules start from `+@all`, so they also allow commands added in later releases.
+    begins_with_all: bool,
+    /// The command rules applied since then, in order: `+get`, `-@write`.
+    rules: Vec<String>,
+    /// Commands that are allowed only with this first argument.
+    first_args: Vec<(u16, String)>,
+    all_keys: bool,
+    keys: Vec<KeyPattern>,
+    all_channels: bool,
+    channels: Vec<Pattern>,
+}
+
+impl Selector {
+    /// No commands and no keys; all channels, or none.
+    pub fn new(all_channels: bool) -> Self {
+        Selector {
+            commands: Vec::new(),
+            all_commands: false,
+            begins_with_all: false,
+            rules: Vec::new(),
+            first_args: Vec::new(),
+            all_keys: false,
+            keys: Vec::new(),
+            all_channels,
+            channels: Vec::new(),
+        }
+    }
+
+    /// Whether nothing is denied.
+    pub fn is_unlimited(&self) -> bool {
+        self.all_commands && self.all_keys && self.all_channels
+    }
+
+    /// Applies one ACL rule.
+    ///
+    /// # Errors
+    /// Returns why the rule is invalid. The selector is unchanged in that case.
+    pub fn apply(&mut self, rule: &[u8], catalog: &CommandCatalog) -> Result<(), AclParseError> {
+        let is = |word: &str| rule.eq_ignore_ascii_case(word.as_bytes());
+        if is("allkeys") || is("~*") {
+            (self.all_keys, self.keys) = (true, Vec::new());
+        } else if is("resetkeys") {
+            (self.all_keys, self.keys) = (false, Vec::new());
+        } else if is("allchannels") || is("&*") {
+            (self.all_channels, self.channels) = (true, Vec::new());
+        } else if is("resetchannels") {
+            (self.all_channels, self.channels) = (false, Vec::new());
+        } else if is("alldbs") {
+            // Valkey writes this for every user. All databases are always accessible here.
+        } else if is("allcommands") || is("+@all") {
+            self.reset_commands(true, catalog);
+        } else if is("nocommands") || is("-@all") {
+            self.reset_commands(false, catalog);
+        } else {
+            return match rule {
+                [b'~' | b'%', ..] => self.add_keys(rule),
+                [b'&', pattern @ ..] => self.add_channels(pattern),
+                [sign @ (b'+' | b'-'), name @ ..] => {
+                    let name = str::from_utf8(name).map_err(|_| AclParseError::Unknown)?;
+                    self.apply_command_rule(*sign == b'+', &name.to_ascii_lowercase(), catalog)
+                }
+                _ => Err(AclParseError::Syntax),
+            };
+        }
+        Ok(())
+    }
+
+    fn reset_commands(&mut self, with_all: bool, catalog: &CommandCatalog) {
+        let word = if with_all { u64::MAX } else { 0 };
+        self.commands = vec![word; catalog.len().div_ceil(BITS)];
+        (self.all_commands, self.begins_with_all) = (with_all, with_all);
+        self.rules.clear();
+        self.first_args.clear();
+    }
+
+    fn add_keys(&mut self, rule: &[u8]) -> Result<(), AclParseError> {
+        if self.all_keys {
+            return Err(AclParseError::AllKeys);
+        }
+        let (access, text) = match rule {
+            [b'~', text @ ..] => (Access::FULL, text),
+            _ => Access::parse(rule).ok_or(AclParseError::Syntax)?,
+        };
+        if has_whitespace(text) {
+            return Err(AclParseError::Syntax);
+        }
+        match self.keys.iter_mut().find(|known| known.pattern.text == text) {
+            Some(known) => known.access = known.access.or(access),
+            None => self.keys.push(KeyPattern { pattern: Pattern::new(text), access }),
+        }
+        Ok(())
+    }
+
+    fn add_channels(&mut self, text: &[u8]) -> Result<(), AclParseError> {
+        if self.all_channels {
+            return Err(AclParseError::AllChannels);
+        }
+        if has_whitespace(text) {
+            return Err(AclParseError::Syntax);
+        }
+        if !self.channels.iter().any(|known| known.text == text) {
+            self.channels.push(Pattern::new(text));
+        }
+        Ok(())
+    }
+
+    /// Allows or denies commands by `@category`, by name, or by name and first argument.
+    fn apply_command_rule(&mut self, allow: bool, name: &str, catalog: &CommandCatalog) -> Result<(), AclParseError> {
+        if ABSENT.split(' ').any(|absent| absent == name) {
+            // Only recorded, below.
+        } else if let Some(category) = name.strip_prefix('@') {
+            let category = Categories::by_name(category).ok_or(AclParseError::Unknown)?;
+            for (number, listed) in catalog.entries().iter().enumerate() {
+                if listed.is_in(category) {
+                    self.set(number as u16, allow, catalog);
+                }
+            }
+        } else if let Some((command, word)) = name.rsplit_once('|').filter(|_| allow) {
+            let named = catalog.resolve_rule(command).ok_or(AclParseError::Unknown)?;
+            if command.contains('|') {
+                return Err(AclParseError::FirstArgOfSubcommand);
+            } else if word.is_empty() {
+                return Err(AclParseError::Syntax);
+            } else if named.has_subcommands {
+                let named = catalog.resolve_rule(name).ok_or(AclParseError::Unknown)?;
+                named.numbers.for_each(|number| self.set(number, true, catalog));
+            } else {
+                let entry = (named.numbers.start, word.to_owned());
+                if !self.first_args.contains(&entry) {
+                    self.first_args.push(entry);
+                }
+            }
+        } else {
+            let named = catalog.resolve_rule(name).ok_or(AclParseError::Unknown)?;
+            named.numbers.for_each(|number| self.set(number, allow, catalog));
+        }
+        self.record_rule(allow, name);
+        Ok(())
+    }
+
+    fn set(&mut self, number: u16, allow: bool, catalog: &CommandCatalog) {
+        self.commands.resize(catalog.len().div_ceil(BITS), 0);
+        let (word, bit) = (usize::from(number) / BITS, 1 << (usize::from(number) % BITS));
+        if allow {
+            self.commands[word] |= bit;
+        } else {
+            self.commands[word] &= !bit;
+            self.all_commands = false;
+        }
+        self.first_args.retain(|(command, _)| *command != number);
+    }
+
+    /// Records a rule and drops earlier rules for the same name or its subcommands.
+    fn record_rule(&mut self, allow: bool, name: &str) {
+        self.rules.retain(|rule| {
+            let rest = rule[1..].strip_prefix(name);
+            rest.is_none_or(|rest| !rest.is_empty() && !rest.starts_with('|'))
+        });
+        self.rules.push(format!("{}{name}", if allow { '+' } else { '-' }));
+    }
+
+    /// Checks a request. `number` is the command's number in the catalog.
+    ///
+    /// # Errors
+    /// Returns the command, key or channel that is denied.
+    #[inline]
+    pub(super) fn check(
+        &self,
+        (number, command): (u16, &Command),
+        args: &Args<'_>,
+    ) -> Result<(), Denial> {
+        if !self.all_commands && !self.allows_command(number, command, args) {
+            return Err(Denial::Command);
+        }
+        if !self.all_keys {
+            let denied = command
+                .find_key(args, |at, access| !self.allows_key(&args[at], Access::of(access)));
+            denied.map_or(Ok(()), |at| Err(Denial::Key(at)))?;
+        }
+        if !self.all_channels && command.spec.channels != Channels::None {
+            let mut words = command.spec.channels.indexes(args.len());
+            let is_pattern = command.spec.channels == Channels::Patterns;
+            let denied = words.find(|at| !self.allows_channel(&args[*at], is_pattern));
+            denied.map_or(Ok(()), |at| Err(Denial::Channel(at)))?;
+        }
+        Ok(())
+    }
+
+    #[inline]
+    fn allows_command(&self, number: u16, command: &Command, args: &Args<'_>) -> bool {
+        let (word, bit) = (usize::from(number) / BITS, usize::from(number) % BITS);
+        if self.commands.get(word).is_some_and(|word| word >> bit & 1 == 1) {
+            return true;
+        }
+        let is_first_arg = |word: &String| {
+            args.try_get(1).is_some_and(|arg| arg.eq_ignore_ascii_case(word.as_bytes()))
+        };
+        command.spec.flags.has(Flags::NO_AUTH)
+            || self.first_args.iter().any(|(command, word)| *command == number && is_first_arg(word))
+    }
+
+    fn allows_key(&self, key: &[u8], access: Access) -> bool {
+        self.keys.iter().any(|known| known.access.includes(access) && known.pattern.matches(key))
+    }
+
+    /// Whether all keys may be read.
+    pub(super) fn reads_all_keys(&self) -> bool {
+        let is_all = |known: &KeyPattern| known.access.reads && known.pattern.text == b"*";
+        self.all_keys || self.keys.iter().any(is_all)
+    }
+
+    /// Returns whether a channel may be used. A pattern subscription must equal an allowed pattern
+    /// literally.
+    pub fn allows_channel(&self, channel: &[u8], is_pattern: bool) -> bool {
+        let fits = |known: &Pattern| {
+            if is_pattern { known.text == channel } else { known.matches(channel) }
+        };
+        self.all_channels || self.channels.iter().any(fits)
+    }
+
+    /// Formats the command rules: `-@all +get`.
+    pub fn commands(&self) -> String {
+        let mut text = String::from(if self.begins_with_all { "+@all" } else { "-@all" });
+        for rule in &self.rules {
+            text.push(' ');
+            text.push_str(rule);
+        }
+        text
+    }
+
+    /// Formats the key rules: `~a* %R~b*`.
+    pub fn keys(&self, rule_format: RuleFormat) -> Vec<u8> {
+        if self.all_keys {
+            return b"~*".to_vec();
+        }
+        self.keys.iter().map(|known| known.rule(rule_format)).collect::<Vec<_>>().join(&b' ')
+    }
+
+    /// Formats the channel rules: `&a* &b`.
+    pub fn channels(&self) -> Vec<u8> {
+        if self.all_channels {
+            return b"&*".to_vec();
+        }
+        let rule = |known: &Pattern| [b"&", &known.text[..]].concat();
+        self.channels.iter().map(rule).collect::<Vec<_>>().join(&b' ')
+    }
+
+    /// Formats the rules that recreate this selector.
+    pub fn describe(&self, rule_format: RuleFormat) -> Vec<u8> {
+        self.describe_with(&self.commands(), rule_format)
+    }
+
+    fn describe_with(&self, commands: &str, rule_format: RuleFormat) -> Vec<u8> {
+        let (keys, channels) = (self.keys(rule_format), self.channels());
+        let reset: &[u8] = if self.all_channels { b"" } else { b"resetchannels" };
+        let parts = [&keys, reset, &channels, commands.as_bytes()];
+        parts.into_iter().filter(|part| !part.is_empty()).collect::<Vec<_>>().join(&b' ')
+    }
+
+    /// Like `describe`, but names every command, so that a release with different categories
+    /// interprets it identically.
+    pub(super) fn encode(&self, catalog: &CommandCatalog) -> Vec<u8> {
+        let listed = catalog.entries().iter().enumerate();
+        let is_on = |number: usize| {
+            self.commands.get(number / BITS).is_some_and(|word| word >> (number % BITS) & 1 == 1)
+        };
+        let mut commands = self.commands()[..5].to_owned();
+        // A rule for a container also covers its subcommands, so each of them must follow
+        // explicitly.
+        let mut named = None;
+        for (number, listed) in listed {
+            let (command, container) = (listed.command, listed.container.map(|it| it.spec.name));
+            let is_implied = container.is_some() && container == named;
+            if command.spec.flags.has(Flags::INTERNAL)
+                || is_on(number) == self.begins_with_all && !is_implied
+            {
+                continue;
+            }
+            if matches!(command.run, Run::Container(_)) {
+                named = Some(command.spec.name);
+            }
+            let sign = if is_on(number) { '+' } else { '-' };
+            let _ = write!(commands, " {sign}{}", listed.full_name());
+        }
+        for (number, word) in &self.first_args {
+            let name = catalog.entries()[usize::from(*number)].command.spec.name;
+            let _ = write!(commands, " +{name}|{word}");
+        }
+        self.describe_with(&commands, RuleFormat::Exact)
+    }
+}

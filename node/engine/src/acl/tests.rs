@@ -1,0 +1,226 @@
+//! Table-driven tests of ACL rule parsing, rejection and enforcement.
+
+use alloc::string::{String, ToString as _};
+use alloc::vec::Vec;
+
+use quoris_resp::split_words;
+
+use super::*;
+use crate::command::{Args, Command, Run};
+use crate::commands::FAMILIES;
+use crate::spec::{Arg, Channels, Flags, Group, Spec, string};
+
+/// Stand-ins for commands that the node declares.
+static NODE_COMMANDS: [Command; 4] = {
+    const fn node(name: &'static str, channels: Channels, flags: Flags) -> Command {
+        const ARGS: &[Arg] = &[string("x").multiple()];
+        let spec = Spec::new(name, Group::PubSub, "1.0.0", "").args(ARGS);
+        Command { spec: spec.channels(channels).flags(flags), run: Run::Node }
+    }
+    [
+        node("publish", Channels::One, Flags::PUBSUB.or(Flags::FAST)),
+        node("subscribe", Channels::All, Flags::PUBSUB),
+        node("psubscribe", Channels::Patterns, Flags::PUBSUB),
+        node("auth", Channels::None, Flags::NO_AUTH),
+    ]
+};
+
+fn catalog() -> CommandCatalog {
+    let engine = FAMILIES.iter().copied().flatten();
+    // Treat OBJECT as a container that also runs without a subcommand, like COMMAND.
+    let runs_alone = |command: &Command| command.spec.name == "object";
+    CommandCatalog::new(engine.chain(&NODE_COMMANDS).map(|command| (command, runs_alone(command))))
+}
+
+fn parse_rules(rules: &str, catalog: &CommandCatalog) -> Result<Permissions, AclParseError> {
+    let mut permissions = Permissions::new(false);
+    // A selector is a single rule although it contains spaces.
+    let mut rest = rules;
+    while !rest.is_empty() {
+        let end =
+            if rest.starts_with('(') { rest.find(')').map(|at| at + 1) } else { rest.find(' ') };
+        let (rule, tail) = rest.split_at(end.unwrap_or(rest.len()));
+        permissions.apply(rule.as_bytes(), catalog, false)?;
+        rest = tail.trim_start();
+    }
+    Ok(permissions)
+}
+
+fn described(permissions: &Permissions) -> String {
+    let mut texts: Vec<String> = Vec::new();
+    for selector in core::iter::once(permissions.root()).chain(permissions.others()) {
+        texts.push(String::from_utf8(selector.describe(RuleFormat::Display)).unwrap());
+    }
+    texts.join(" | ")
+}
+
+fn check(permissions: &Permissions, line: &str, catalog: &CommandCatalog) -> Result<(), String> {
+    let (mut spans, mut words) = (Vec::new(), Vec::new());
+    split_words(line.as_bytes(), &mut spans, &mut words).expect("words");
+    let args = Args::new(&words, &spans);
+    let (number, _) = catalog.find(&args).expect("a command");
+    let listed = &catalog.entries()[usize::from(number)];
+    let checked = permissions.check((number, listed.command), &args);
+    checked.map_err(|denial| denial.explain_verbose(b"al", listed, &args))?;
+    permissions.check_pattern_options((number, listed.command), &args).map_err(|error| error.to_string())
+}
+
+#[test]
+fn rules_are_normalized_like_redis() {
+    let catalog = catalog();
+    for (rules, expected) in [
+        ("", "resetchannels -@all"),
+        ("+@all ~* &*", "~* &* +@all"),
+        ("ALLCOMMANDS AllKeys allchannels", "~* &* +@all"),
+        ("+get +GET +set", "resetchannels -@all +get +set"),
+        ("+get +set +get", "resetchannels -@all +set +get"),
+        ("+get -get", "resetchannels -@all -get"),
+        ("+@all -@write +set", "resetchannels +@all -@write +set"),
+        ("+@all -get +@read nocommands", "resetchannels -@all"),
+        ("+object|encoding +object|freq +object", "resetchannels -@all +object"),
+        ("+object -object|freq", "resetchannels -@all +object -object|freq"),
+        ("+get|a +get|B +get|a", "resetchannels -@all +get|b +get|a"),
+        ("+get|a +get", "resetchannels -@all +get"),
+        ("+get|a +getdel", "resetchannels -@all +get|a +getdel"),
+        ("~a ~b ~a", "~a ~b resetchannels -@all"),
+        ("%R~a %w~a %W~b %RW~c %wr~d", "~a %W~b ~c ~d resetchannels -@all"),
+        ("%R", "%R~ resetchannels -@all"),
+        ("%RW~* ~a", "~* ~a resetchannels -@all"),
+        ("~a resetkeys ~b", "~b resetchannels -@all"),
+        ("&a &b &a", "resetchannels &a &b -@all"),
+        ("&a resetchannels", "resetchannels -@all"),
+        ("(+get ~a) ()", "resetchannels -@all | ~a resetchannels -@all +get | resetchannels -@all"),
+        ("(+get) clearselectors (+set)", "resetchannels -@all | resetchannels -@all +set"),
+    ] {
+        let made = parse_rules(rules, &catalog).unwrap_or_else(|error| panic!("{rules}: {error}"));
+        assert_eq!(described(&made), expected, "{rules}");
+    }
+}
+
+#[test]
+fn invalid_rules_are_rejected_without_changes() {
+    let catalog = catalog();
+    let before = parse_rules("+get ~a &b (+set)", &catalog).unwrap();
+    let all = parse_rules("+get ~* &*", &catalog).unwrap();
+    for (from, rule, expected) in [
+        (&before, "foo", AclParseError::Syntax),
+        (&before, ")", AclParseError::Syntax),
+        (&before, "(", AclParseError::Syntax),
+        (&before, "(foo)", AclParseError::Syntax),
+        (&before, "(clearselectors)", AclParseError::Syntax),
+        (&before, "(+get +nosuch)", AclParseError::Unknown),
+        (&before, "+", AclParseError::Unknown),
+        (&before, "-", AclParseError::Unknown),
+        (&before, "+@", AclParseError::Unknown),
+        (&before, "+nosuch", AclParseError::Unknown),
+        (&before, "-nosuch", AclParseError::Unknown),
+        (&before, "+@nosuch", AclParseError::Unknown),
+        (&before, "-@nosuch", AclParseError::Unknown),
+        (&before, "+object|nosuch", AclParseError::Unknown),
+        (&before, "-get|a", AclParseError::Unknown),
+        (&before, "+get|a|b", AclParseError::Unknown),
+        (&before, "+quoris.expire", AclParseError::Unknown),
+        (&before, "+object|", AclParseError::Syntax),
+        (&before, "+get|", AclParseError::Syntax),
+        (&before, "+object|freq|a", AclParseError::FirstArgOfSubcommand),
+        (&before, "%~a", AclParseError::Syntax),
+        (&before, "%X~a", AclParseError::Syntax),
+        (&before, "%RR~a", AclParseError::Syntax),
+        (&before, "~a b", AclParseError::Syntax),
+        (&before, "&a b", AclParseError::Syntax),
+        (&all, "~a", AclParseError::AllKeys),
+        (&all, "%R~a", AclParseError::AllKeys),
+        (&all, "&a", AclParseError::AllChannels),
+    ] {
+        let mut changed = from.clone();
+        assert_eq!(changed.apply(rule.as_bytes(), &catalog, false), Err(expected), "{rule}");
+        assert_eq!(&changed, from, "{rule}");
+    }
+}
+
+#[test]
+fn one_selector_must_allow_the_whole_request() {
+    let catalog = catalog();
+    let command = |name: &str| format_denied("run the", name, "command");
+    let (key, channel) = (
+        |name| format_denied("access the", name, "key"),
+        |name| format_denied("access the", name, "channel"),
+    );
+    for (rules, line, expected) in [
+        ("+@all ~*", "get a", Ok(())),
+        ("+get", "set a 1", Err(command("set"))),
+        ("", "auth pw", Ok(())),
+        ("+get", "get a", Err(key("a"))),
+        ("+get ~a", "get a", Ok(())),
+        ("+get ~a*", "get b", Err(key("b"))),
+        ("+@read ~a* %R~b*", "mget a b c", Err(key("c"))),
+        ("+@all %R~a", "get a", Ok(())),
+        ("+@all %R~a", "set a 1", Err(key("a"))),
+        ("+@all %W~a", "set a 1", Ok(())),
+        ("+@all %W~a", "set a 1 get", Err(key("a"))),
+        ("+@all %RW~* ~a", "set b 1", Ok(())),
+        ("+@all %R~a %W~b", "copy a b", Ok(())),
+        ("+@all %R~a %W~b", "copy b a", Err(key("b"))),
+        ("+@all %R~a", "bitfield a get u8 0", Ok(())),
+        ("+@all %R~a", "bitfield a set u8 0 1", Err(key("a"))),
+        ("+@all ~a", "eval x 1 b", Err(key("b"))),
+        ("+@all ~a", "eval x 0 b", Ok(())),
+        ("+get|a ~*", "get a", Ok(())),
+        ("+get|a ~*", "get b", Err(command("get"))),
+        ("+object|freq ~*", "object freq a", Ok(())),
+        ("+object|freq ~*", "object encoding a", Err(command("object|encoding"))),
+        ("+get ~a (+set ~b)", "get b", Err(key("b"))),
+        ("+get ~a (+set ~b)", "set b 1", Ok(())),
+        ("+get ~a (+set ~b)", "set a 1", Err(key("a"))),
+        ("+publish &a*", "publish ab 1", Ok(())),
+        ("+publish &a*", "publish b a", Err(channel("b"))),
+        ("+subscribe &a*", "subscribe a b", Err(channel("b"))),
+        ("+psubscribe &a*", "psubscribe a*", Ok(())),
+        ("+psubscribe &a*", "psubscribe ab*", Err(channel("ab*"))),
+        ("+sort ~a", "sort a by b", Ok(())),
+        ("+sort ~a", "sort a by b*", Err(denied_option("BY"))),
+        ("+sort ~a", "sort a get x by b*", Err(denied_option("GET"))),
+        ("+sort ~a %R~*", "sort a by b* get #", Ok(())),
+    ] {
+        let permissions = parse_rules(rules, &catalog).unwrap_or_else(|error| panic!("{rules}: {error}"));
+        assert_eq!(check(&permissions, line, &catalog), expected, "{rules}: {line}");
+        // A replica that decodes the permissions from the log reaches the same decision.
+        let texts = permissions.encode(&catalog);
+        let read = Permissions::decode(texts.iter().map(Vec::as_slice), &catalog);
+        assert_eq!(check(&read, line, &catalog), expected, "{rules}, decoded: {line}");
+    }
+}
+
+fn format_denied(does: &str, name: &str, what: &str) -> String {
+    alloc::format!("User al has no permissions to {does} '{name}' {what}")
+}
+
+fn denied_option(name: &str) -> String {
+    alloc::format!("ERR {name} option of SORT denied due to insufficient ACL permissions.")
+}
+
+#[test]
+fn encoded_permissions_round_trip_for_every_command() {
+    let catalog = catalog();
+    for rules in [
+        "+@all -@write -get",
+        "+@read -object|freq +set|a",
+        "+object -object|freq",
+        "-@all",
+        "+@all",
+    ] {
+        let permissions = parse_rules(&[rules, " ~* &*"].concat(), &catalog).unwrap();
+        let texts = permissions.encode(&catalog);
+        let read = Permissions::decode(texts.iter().map(Vec::as_slice), &catalog);
+        for (number, listed) in catalog.entries().iter().enumerate() {
+            if listed.command.spec.flags.has(Flags::INTERNAL) {
+                continue;
+            }
+            let (bytes, spans) = (b"x", [quoris_resp::Span { start: 0, len: 1 }]);
+            let args = Args::new(bytes, &spans);
+            let request = (number as u16, listed.command);
+            let (one, other) = (permissions.check(request, &args), read.check(request, &args));
+            assert_eq!(one, other, "{rules}: {}", listed.full_name());
+        }
+    }
+}

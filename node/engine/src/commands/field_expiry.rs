@@ -1,0 +1,343 @@
+//! Expiration of hash fields and set members, together called "parts". Implements the `HEXPIRE`,
+//! `HTTL`, `SEXPIRE` and `STTL` families with the semantics of Redis 8.8 and 8.12.
+
+use alloc::format;
+use alloc::string::String;
+use core::ops::Range;
+
+use quoris_resp::Writer;
+
+use crate::command::Args;
+use crate::commands::expiry_options::TimeUnit;
+use crate::commands::options::{self, is};
+use crate::context::{Expiring, ReadCx, WriteCx};
+use crate::error::{CommandError, Result};
+use crate::spec::{Arg, one_of, token};
+use crate::types::{Hash, Set};
+use crate::version::{UPGRADE_PENDING, REDIS_8_8};
+
+/// `NX`, `XX`, `GT` or `LT`.
+pub const CONDITION: Arg = one_of(
+    "condition",
+    &[token("nx", "NX"), token("xx", "XX"), token("gt", "GT"), token("lt", "LT")],
+)
+.optional();
+
+/// Keywords, error replies and event names for a type whose parts can expire.
+pub trait PartSyntax: Expiring {
+    /// The keyword before the part count.
+    const KEYWORD: &'static str;
+    /// The error for a missing or misplaced keyword.
+    const NO_PARTS: CommandError;
+    /// The `EXPIRE` family's errors for a keyword that is missing, repeated, or not followed by
+    /// parts.
+    const MISPLACED: [CommandError; 3];
+    /// The error for a count that does not match the number of parts.
+    const COUNT_MISMATCH: CommandError;
+    /// The error of most commands for a count that is not a positive integer.
+    const POSITIVE: CommandError;
+    /// The `EXPIRE` family's error for a count that is not a positive integer.
+    const ABOVE_ZERO: CommandError;
+    /// Keyspace event names for setting an expiration time, clearing it, and deleting a part.
+    const EVENTS: [&'static str; 3];
+}
+
+impl PartSyntax for Hash {
+    const KEYWORD: &'static str = "fields";
+    const NO_PARTS: CommandError = CommandError::fixed(
+        "ERR Mandatory argument FIELDS is missing or not at the right position",
+    );
+    const MISPLACED: [CommandError; 3] = [
+        CommandError::fixed("ERR missing FIELDS argument"),
+        CommandError::fixed("ERR FIELDS keyword specified multiple times"),
+        CommandError::fixed("ERR FIELDS requires at least numfields and one field argument"),
+    ];
+    const COUNT_MISMATCH: CommandError =
+        CommandError::fixed("ERR The `numfields` parameter must match the number of arguments");
+    const POSITIVE: CommandError =
+        CommandError::fixed("ERR Number of fields must be a positive integer");
+    const ABOVE_ZERO: CommandError =
+        CommandError::fixed("ERR Parameter `numFields` should be greater than 0");
+    const EVENTS: [&'static str; 3] = ["hexpire", "hpersist", "hdel"];
+}
+
+impl PartSyntax for Set {
+    const KEYWORD: &'static str = "members";
+    const NO_PARTS: CommandError = CommandError::fixed(
+        "ERR Mandatory argument MEMBERS is missing or not at the right position",
+    );
+    const MISPLACED: [CommandError; 3] = [
+        CommandError::fixed("ERR missing MEMBERS argument"),
+        CommandError::fixed("ERR MEMBERS keyword specified multiple times"),
+        CommandError::fixed("ERR MEMBERS requires at least nummembers and one member argument"),
+    ];
+    const COUNT_MISMATCH: CommandError =
+        CommandError::fixed("ERR The `nummembers` parameter must match the number of arguments");
+    const POSITIVE: CommandError =
+        CommandError::fixed("ERR Number of members must be a positive integer");
+    const ABOVE_ZERO: CommandError =
+        CommandError::fixed("ERR Parameter `numMembers` should be greater than 0");
+    const EVENTS: [&'static str; 3] = ["sexpire", "spersist", "srem"];
+}
+
+const NEGATIVE_TIME: CommandError = CommandError::fixed("ERR invalid expire time, must be >= 0");
+
+/// The latest allowed expiration time in Unix milliseconds. This is Redis's limit, a quarter of the
+/// 48-bit range.
+const EXPIRE_TIME_MS_MAX: i64 = ((1 << 48) - 2) >> 2;
+
+/// Parses `FIELDS numfields` or `MEMBERS nummembers` after the key and returns the index of the
+/// first part. The parts extend to the last argument.
+///
+/// # Errors
+/// Fails if the keyword is missing or the count is invalid or does not match.
+pub fn first_part_index<T: PartSyntax>(args: &Args<'_>) -> Result<usize> {
+    const FIRST: usize = 4;
+    if !is(args.get(2), T::KEYWORD) {
+        return Err(T::NO_PARTS);
+    }
+    let count = options::integer_or(args.get(3), T::POSITIVE)?;
+    if count < 1 {
+        return Err(T::POSITIVE);
+    }
+    let matches = usize::try_from(count).ok() == args.len().checked_sub(FIRST);
+    if matches { Ok(FIRST) } else { Err(T::COUNT_MISMATCH) }
+}
+
+/// Parses the part count at index `at` and returns the argument range of the parts, each of which
+/// has `args_per_part` arguments. More options may follow.
+///
+/// # Errors
+/// Returns `not_positive` for an invalid count, or an arity error if there are too few arguments.
+pub fn part_range(
+    args: &Args<'_>,
+    at: usize,
+    args_per_part: usize,
+    not_positive: &CommandError,
+) -> Result<Range<usize>> {
+    const TOO_FEW: CommandError = CommandError::fixed("ERR wrong number of arguments");
+    let count = options::integer_or(args.get(at), not_positive.clone())?;
+    let count = i32::try_from(count).ok().filter(|count| *count > 0);
+    let first = at + 1;
+    let end = first + count.ok_or_else(|| not_positive.clone())? as usize * args_per_part;
+    if end <= args.len() { Ok(first..end) } else { Err(TOO_FEW) }
+}
+
+/// Returns the `ERR unknown argument` reply.
+pub fn unknown_argument(arg: &[u8]) -> CommandError {
+    CommandError::text(format!("ERR unknown argument: {}", String::from_utf8_lossy(arg)))
+}
+
+/// Parses an expiration time into Unix milliseconds. The result may be in the past.
+///
+/// # Errors
+/// Fails if the value is not an integer, is negative or is too large. `name` is the command name
+/// for the error text.
+pub fn parse_expire_time(text: &[u8], unit: TimeUnit, now_ms: u64, name: &str) -> Result<u64> {
+    let value = options::integer(text)?;
+    if value < 0 {
+        return Err(NEGATIVE_TIME);
+    }
+    let at_ms = unit.at_ms(value, now_ms).filter(|at_ms| *at_ms <= EXPIRE_TIME_MS_MAX);
+    at_ms.map(|at_ms| at_ms as u64).ok_or_else(|| CommandError::invalid_expire(name))
+}
+
+const NO_PART: i64 = -2;
+const NO_TTL: i64 = -1;
+const NOT_MET: i64 = 0;
+const DONE: i64 = 1;
+const DELETED: i64 = 2;
+
+/// The `NX`, `XX`, `GT` or `LT` condition on the current expiration time.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Condition {
+    Nx,
+    Xx,
+    Gt,
+    Lt,
+}
+
+impl Condition {
+    fn parse(arg: &[u8]) -> Option<Condition> {
+        match arg {
+            _ if is(arg, "nx") => Some(Condition::Nx),
+            _ if is(arg, "xx") => Some(Condition::Xx),
+            _ if is(arg, "gt") => Some(Condition::Gt),
+            _ if is(arg, "lt") => Some(Condition::Lt),
+            _ => None,
+        }
+    }
+
+    /// A part without a TTL is treated as expiring later than any other.
+    fn holds(self, old: Option<u64>, new: u64) -> bool {
+        match self {
+            Condition::Nx => old.is_none(),
+            Condition::Xx => old.is_some(),
+            Condition::Gt => old.is_some_and(|old| old < new),
+            Condition::Lt => old.is_none_or(|old| old > new),
+        }
+    }
+}
+
+/// Parses the arguments after the time in the `EXPIRE` family: an optional condition and the parts,
+/// in either order.
+fn parse_condition_and_parts<T: PartSyntax>(args: &Args<'_>) -> Result<(Option<Condition>, Range<usize>)> {
+    const TWO_CONDITIONS: CommandError =
+        CommandError::fixed("ERR Multiple condition flags specified");
+    let [missing, repeated, incomplete] = T::MISPLACED;
+    let (mut condition, mut part_args) = (None, None);
+    let mut at = 3;
+    while let Some(arg) = args.try_get(at) {
+        at += 1;
+        if is(arg, T::KEYWORD) {
+            if part_args.is_some() {
+                return Err(repeated);
+            }
+            if args.len() < at + 2 {
+                return Err(incomplete);
+            }
+            let range = part_range(args, at, 1, &T::ABOVE_ZERO)?;
+            at = range.end;
+            part_args = Some(range);
+        } else {
+            let found = Condition::parse(arg).ok_or_else(|| unknown_argument(arg))?;
+            if condition.replace(found).is_some_and(|before| before != found) {
+                return Err(TWO_CONDITIONS);
+            }
+        }
+    }
+    Ok((condition, part_args.ok_or(missing)?))
+}
+
+/// Sets the expiration time of parts and replies with a status code for each. `name` is the command
+/// name.
+///
+/// # Errors
+/// Returns `WRONGTYPE` or an argument error.
+pub fn expire<T: PartSyntax>(
+    cx: &mut WriteCx<'_>,
+    args: Args<'_>,
+    reply: &mut Writer<'_>,
+    unit: TimeUnit,
+    name: &str,
+) -> Result {
+    let (key, now_ms) = (cx.key(&args, 1), cx.now_ms());
+    cx.get::<T>(&key)?;
+    let at_ms = parse_expire_time(args.get(2), unit, cx.stamp_ms(), name)?;
+    let (condition, part_args) = parse_condition_and_parts::<T>(&args)?;
+    let is_plain = part_args == (5 + usize::from(condition.is_some())..args.len());
+    if !is_plain && !cx.supports(REDIS_8_8) {
+        return Err(UPGRADE_PENDING);
+    }
+    let part_args = args.range(part_args);
+    reply.array(part_args.len());
+    let seed = cx.hasher().seed();
+    let Some(collection) = cx.expiring_mut::<T>(&key, part_args.clone())? else {
+        part_args.for_each(|_| reply.integer(NO_PART));
+        return Ok(());
+    };
+    let (mut changed, mut deleted) = (false, false);
+    for part in part_args {
+        let code = match collection.deadline_ms(part, now_ms) {
+            None => NO_PART,
+            Some(old) if condition.is_some_and(|wanted| !wanted.holds(old, at_ms)) => NOT_MET,
+            Some(_) if at_ms <= now_ms => {
+                collection.remove(part);
+                deleted = true;
+                DELETED
+            }
+            Some(_) => {
+                collection.set_deadline(part, Some(at_ms), seed);
+                changed = true;
+                DONE
+            }
+        };
+        reply.integer(code);
+    }
+    if changed || deleted {
+        let [expire, _, remove] = T::EVENTS;
+        cx.changed(&key, T::CLASS, if deleted { remove } else { expire });
+        cx.remove_if_empty::<T>(&key);
+        cx.track_element_expiry(&key);
+    }
+    Ok(())
+}
+
+/// Clears the expiration time of parts and replies with a status code for each.
+///
+/// # Errors
+/// Returns `WRONGTYPE` or an argument error.
+pub fn persist<T: PartSyntax>(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
+    let (key, now_ms) = (cx.key(&args, 1), cx.now_ms());
+    cx.get::<T>(&key)?;
+    let first = first_part_index::<T>(&args)?;
+    reply.array(args.len() - first);
+    let seed = cx.hasher().seed();
+    let Some(collection) = cx.expiring_mut::<T>(&key, args.from(first))? else {
+        args.from(first).for_each(|_| reply.integer(NO_PART));
+        return Ok(());
+    };
+    let mut changed = false;
+    for part in args.from(first) {
+        reply.integer(match collection.deadline_ms(part, now_ms) {
+            None => NO_PART,
+            Some(None) => NO_TTL,
+            Some(Some(_)) => {
+                collection.set_deadline(part, None, seed);
+                changed = true;
+                DONE
+            }
+        });
+    }
+    if changed {
+        cx.changed(&key, T::CLASS, T::EVENTS[1]);
+    }
+    Ok(())
+}
+
+/// Replies with the expiration of each part: -2 if it is missing, -1 if it has no TTL, and
+/// otherwise `convert(expire_at_ms, now_ms)`.
+///
+/// # Errors
+/// Returns `WRONGTYPE` or an argument error.
+pub fn reply_ttls<T: PartSyntax>(
+    cx: &ReadCx<'_>,
+    args: Args<'_>,
+    reply: &mut Writer<'_>,
+    convert: fn(u64, u64) -> u64,
+) -> Result {
+    let collection = cx.get::<T>(&cx.key(&args, 1))?;
+    let first = first_part_index::<T>(&args)?;
+    reply.array(args.len() - first);
+    for part in args.from(first) {
+        reply.integer(match collection.and_then(|collection| collection.deadline_ms(part, cx.expiry_ms())) {
+            None => NO_PART,
+            Some(None) => NO_TTL,
+            Some(Some(at_ms)) => convert(at_ms, cx.now_before(at_ms)) as i64,
+        });
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn expire_times_are_range_checked() {
+        const TOO_FAR: CommandError = CommandError::fixed("ERR invalid expire time in 'x' command");
+        for (text, unit, expected) in [
+            ("0", TimeUnit::UnixSeconds, Ok(0)),
+            ("10", TimeUnit::Seconds, Ok(11_000)),
+            ("10", TimeUnit::Milliseconds, Ok(1010)),
+            ("70368744177663", TimeUnit::UnixMilliseconds, Ok(70_368_744_177_663)),
+            ("70368744177664", TimeUnit::UnixMilliseconds, Err(TOO_FAR)),
+            ("70368744177663", TimeUnit::Milliseconds, Err(TOO_FAR)),
+            ("70368744177", TimeUnit::UnixSeconds, Ok(70_368_744_177_000)),
+            ("9223372036854775807", TimeUnit::Seconds, Err(TOO_FAR)),
+            ("-1", TimeUnit::Seconds, Err(NEGATIVE_TIME)),
+        ] {
+            assert_eq!(parse_expire_time(text.as_bytes(), unit, 1000, "x"), expected, "{text} {unit:?}");
+        }
+    }
+}

@@ -1,0 +1,106 @@
+//! Option parsing shared by `HGETEX`, `HSETEX` and `SADDEX`. A "part" is a hash field or set
+//! member.
+
+use core::ops::Range;
+
+use crate::command::Args;
+use crate::commands::field_expiry::{part_range, parse_expire_time, unknown_argument};
+use crate::commands::expiry_options::TimeUnit;
+use crate::commands::options::is;
+use crate::context::{Expiry, WriteCx};
+use crate::error::{CommandError, Result};
+use crate::version::{UPGRADE_PENDING, REDIS_8_8};
+
+/// The error of `HSETEX` and `SADDEX` for conflicting expiration options.
+pub const ONE_EXPIRY_OR_KEEPTTL: CommandError =
+    CommandError::fixed("ERR Only one of EX, PX, EXAT, PXAT or KEEPTTL arguments can be specified");
+const NO_TIME: CommandError = CommandError::fixed("ERR missing expire time");
+
+/// The keywords and error replies that differ between these commands.
+pub struct Grammar {
+    pub command: &'static str,
+    /// The keyword before the part count: `fields` or `members`.
+    pub keyword: &'static str,
+    /// Number of arguments per part.
+    pub args_per_part: usize,
+    /// The options that require all parts or no parts to exist, and the error for giving more than
+    /// one.
+    pub existence: Option<([&'static str; 2], CommandError)>,
+    /// The option that replaces a time (`KEEPTTL` or `PERSIST`), its effect, and the error for
+    /// conflicting expiration options.
+    pub untimed: (&'static str, Expiry, CommandError),
+    /// The error for a repeated keyword.
+    pub repeated: CommandError,
+    /// The error for an invalid part count.
+    pub bad_count: CommandError,
+}
+
+/// The parsed options.
+pub struct Options {
+    /// `Some(true)` if all parts must exist, `Some(false)` if none may exist.
+    pub exist: Option<bool>,
+    /// The requested change to the expiration times, if any.
+    pub expiry: Option<Expiry>,
+    /// Argument indexes of the parts.
+    pub part_args: Range<usize>,
+}
+
+impl Options {
+    /// Parses the arguments after the key.
+    ///
+    /// # Errors
+    /// Returns Redis's error for an unknown, conflicting or incomplete option.
+    pub fn parse(cx: &WriteCx<'_>, args: &Args<'_>, grammar: &Grammar) -> Result<Options> {
+        let (untimed, unchanged, one_expiry) = &grammar.untimed;
+        let (mut exist, mut expiry, mut part_args) = (None, None, None);
+        let mut at = 2;
+        while let Some(arg) = args.try_get(at) {
+            at += 1;
+            let given = if is(arg, untimed) {
+                *unchanged
+            } else if let Some(unit) = TimeUnit::from_option(arg) {
+                if expiry.is_some() {
+                    return Err(one_expiry.clone());
+                }
+                let text = args.try_get(at).ok_or(NO_TIME)?;
+                at += 1;
+                Expiry::At(parse_expire_time(text, unit, cx.stamp_ms(), grammar.command)?)
+            } else if is(arg, grammar.keyword) {
+                if part_args.is_some() {
+                    return Err(grammar.repeated.clone());
+                }
+                if at == args.len() {
+                    return Err(CommandError::arity(grammar.command));
+                }
+                let range = part_range(args, at, grammar.args_per_part, &grammar.bad_count)?;
+                at = range.end;
+                part_args = Some(range);
+                continue;
+            } else {
+                let (must_exist, both) = grammar.existence_option(arg).ok_or_else(|| unknown_argument(arg))?;
+                if exist.replace(must_exist).is_some() {
+                    return Err(both);
+                }
+                continue;
+            };
+            if expiry.replace(given).is_some() {
+                return Err(one_expiry.clone());
+            }
+        }
+        let part_args = part_args.ok_or_else(|| CommandError::arity(grammar.command))?;
+        if part_args.end < args.len() && !cx.supports(REDIS_8_8) {
+            return Err(UPGRADE_PENDING);
+        }
+        Ok(Options { exist, expiry, part_args })
+    }
+}
+
+impl Grammar {
+    /// Parses an existence option. Returns whether the parts must exist, and the error to use if
+    /// the option is repeated.
+    fn existence_option(&self, arg: &[u8]) -> Option<(bool, CommandError)> {
+        let ([all, none], both) = self.existence.as_ref()?;
+        let must_exist = is(arg, all);
+        (must_exist || is(arg, none)).then(|| (must_exist, both.clone()))
+    }
+}

@@ -1,0 +1,196 @@
+//! `KEYS`, `SCAN`, `RANDOMKEY` and `DBSIZE`.
+
+use core::ops::ControlFlow;
+
+use alloc::vec::Vec;
+
+use quoris_resp::Writer;
+
+use crate::command::{Args, Command, Run};
+use crate::commands::options::{cursor, integer as parse_integer, is};
+use crate::context::ReadCx;
+use crate::error::{Result, SYNTAX};
+use crate::keyspace::Entry;
+use crate::slot::Slot;
+use crate::spec::{Categories, Flags, Group, Spec, integer, pattern, string};
+use quoris_resp::glob::{self, Case};
+
+/// KEYS pattern
+pub(super) const KEYS: Command = Command {
+    spec: Spec::new("keys", Group::Generic, "1.0.0", "Lists all keys that match a pattern.")
+        .tips(&["request_policy:all_shards", "nondeterministic_output_order"])
+        .args(&[pattern("pattern")])
+        .categories(Categories::DANGEROUS)
+        .complexity("O(N) with N being the number of keys in the database."),
+    run: Run::Read(keys),
+};
+
+/// SCAN cursor [MATCH pattern] [COUNT count] [TYPE type]
+pub(super) const SCAN: Command = Command {
+    spec: Spec::new("scan", Group::Generic, "2.8.0", "Iterates over the keys of the database.")
+        .tips(&["nondeterministic_output", "request_policy:special", "response_policy:special"])
+        .args(&[
+            integer("cursor"),
+            pattern("pattern").after("MATCH").optional(),
+            integer("count").after("COUNT").optional(),
+            string("type").after("TYPE").optional(),
+        ])
+        .complexity("O(1) for every call. O(N) for a complete iteration."),
+    run: Run::Read(scan),
+};
+
+/// RANDOMKEY
+pub(super) const RANDOMKEY: Command = Command {
+    spec: Spec::new("randomkey", Group::Generic, "1.0.0", "Returns a random key.").tips(&[
+        "request_policy:all_shards",
+        "response_policy:special",
+        "nondeterministic_output",
+    ]),
+    run: Run::Read(randomkey),
+};
+
+/// DBSIZE
+pub(super) const DBSIZE: Command = Command {
+    spec: Spec::new("dbsize", Group::Server, "1.0.0", "Counts the keys of the database.")
+        .tips(&["request_policy:all_shards", "response_policy:agg_sum"])
+        .flags(Flags::FAST)
+        .categories(Categories::KEYSPACE),
+    run: Run::Read(dbsize),
+};
+
+/// Limits on random attempts and on keys examined, after which `RANDOMKEY` falls back to the first
+/// unexpired key.
+const RANDOM_ATTEMPTS_MAX: usize = 100;
+const RANDOM_KEYS_EXAMINED_MAX: usize = 4096;
+
+/// A pattern with a fixed `{tag}` before its first wildcard can only match keys of one slot.
+pub(super) fn slot_of_pattern(pattern: &[u8]) -> Option<Slot> {
+    let special = |byte: &u8| matches!(byte, b'*' | b'?' | b'[' | b'\\');
+    let open = pattern.iter().position(|&byte| byte == b'{')?;
+    let len = pattern[open + 1..].iter().position(|&byte| byte == b'}')?;
+    let fixed = &pattern[..open + len + 2];
+    (len > 0 && !fixed.iter().any(special)).then(|| Slot::of_key(fixed))
+}
+
+fn keys(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
+    let pattern = args.get(1);
+    let (begun, mut len) = (reply.open(), 0);
+    let mut each = |entry: &Entry| {
+        if (pattern == b"*" || glob::matches(pattern, entry.key(), Case::Sensitive))
+            && cx.is_live(entry)
+        {
+            reply.bulk(entry.key());
+            len += 1;
+        }
+        ControlFlow::Continue(())
+    };
+    let hasher = cx.keyspace().hasher();
+    let _ = match slot_of_pattern(pattern) {
+        Some(slot) => cx.database().walk_slot(slot, hasher, &mut each),
+        None => cx.database().walk(hasher, &mut each),
+    };
+    reply.close_array(begun, len);
+    Ok(())
+}
+
+/// The `MATCH`, `TYPE` and `COUNT` options of a keyspace scan.
+pub(super) struct Filter<'a> {
+    pub(super) pattern: Option<&'a [u8]>,
+    kind: Option<&'a [u8]>,
+    pub(super) count: usize,
+}
+
+impl<'a> Filter<'a> {
+    /// Parses the options after the cursor. Options that `SCAN` does not have are passed to
+    /// `other`.
+    pub(super) fn parse(
+        args: &Args<'a>,
+        mut other: impl FnMut(&[u8], &[u8]) -> Result,
+    ) -> Result<Filter<'a>> {
+        let mut filter = Filter { pattern: None, kind: None, count: 10 };
+        for at in (2..args.len()).step_by(2) {
+            let (word, value) = (args.get(at), args.try_get(at + 1).ok_or(SYNTAX)?);
+            if is(word, "count") {
+                let count = usize::try_from(parse_integer(value)?).ok();
+                filter.count = count.filter(|&count| count > 0).ok_or(SYNTAX)?;
+            } else if is(word, "match") {
+                filter.pattern = Some(value).filter(|pattern| *pattern != b"*");
+            } else if is(word, "type") {
+                filter.kind = Some(value);
+            } else {
+                other(word, value)?;
+            }
+        }
+        Ok(filter)
+    }
+
+    pub(super) fn matches(&self, entry: &Entry) -> bool {
+        let kind = || entry.value().kind().name();
+        self.pattern.is_none_or(|expected| glob::matches(expected, entry.key(), Case::Sensitive))
+            && self.kind.is_none_or(|expected| is(expected, kind()))
+    }
+}
+
+fn scan(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
+    let from = cursor(args.get(1))?;
+    let filter = Filter::parse(&args, |_, _| Err(SYNTAX))?;
+    let mut found = Vec::new();
+    let next = cx.database().scan(from, filter.count, cx.keyspace().hasher(), &mut |entry| {
+        if filter.matches(entry) && cx.is_live(entry) {
+            found.push(entry.key());
+        }
+    });
+    write_page(reply, next, &found);
+    Ok(())
+}
+
+/// Writes a scan reply: the next cursor and the keys.
+pub(super) fn write_page(reply: &mut Writer<'_>, next: u64, found: &[&[u8]]) {
+    reply.array(2);
+    reply.bulk(itoa::Buffer::new().format(next).as_bytes());
+    reply.array(found.len());
+    found.iter().for_each(|key| reply.bulk(key));
+}
+
+fn randomkey(cx: &ReadCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result {
+    match random_entry(cx) {
+        Some(entry) => reply.bulk(entry.key()),
+        None => reply.null(),
+    }
+    Ok(())
+}
+
+/// Picks a random unexpired key. Expired keys may still be stored, so after too many misses this
+/// returns the first unexpired key.
+fn random_entry<'e>(cx: &ReadCx<'e>) -> Option<&'e Entry> {
+    let (database, hasher) = (cx.database(), cx.keyspace().hasher());
+    if database.is_empty() {
+        return None;
+    }
+    let (mut attempts, mut examined) = (0, 0);
+    while attempts < RANDOM_ATTEMPTS_MAX && examined < RANDOM_KEYS_EXAMINED_MAX {
+        let mut below = |end| cx.random_below(end);
+        let chosen = database.choose(hasher, &mut below, &mut |entry| {
+            examined += 1;
+            cx.is_live(entry)
+        });
+        if chosen.is_some() {
+            return chosen;
+        }
+        attempts += 1;
+    }
+    let mut found = None;
+    let _ = database.walk(hasher, &mut |entry| {
+        if cx.is_live(entry) {
+            found = Some(entry);
+            return ControlFlow::Break(());
+        }
+        ControlFlow::Continue(())
+    });
+    found
+}
+
+fn dbsize(cx: &ReadCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result {
+    reply.count(cx.database().len());
+    Ok(())
+}

@@ -1,0 +1,48 @@
+//! Internal commands that control the replication stream sent to Redis replicas; see
+//! [`crate::ReplicationStream`].
+
+use alloc::string::String;
+
+use quoris_resp::Writer;
+
+use crate::command::{Args, Command, Run};
+use crate::context::WriteCx;
+use crate::error::{Result, SYNTAX};
+use crate::spec::{Flags, Group, Spec, string};
+
+pub(super) const COMMANDS: &[Command] = &[FEED, PROPAGATE];
+
+const FLAGS: Flags = Flags::INTERNAL.or(Flags::NOSCRIPT);
+
+/// quoris.feed [name]
+///
+/// Starts the replication stream with the given name, or stops it if the name is omitted.
+const FEED: Command = Command {
+    spec: Spec::new("quoris.feed", Group::Server, "0.1.0", "Starts or stops the replication stream.")
+        .args(&[string("name").optional()])
+        .flags(FLAGS),
+    run: Run::Write(feed),
+};
+
+/// quoris.tell arg [arg …]
+const PROPAGATE: Command = Command {
+    spec: Spec::new("quoris.tell", Group::Server, "0.1.0", "Appends a non-write command to the replication stream.")
+        .args(&[string("arg").multiple()])
+        .flags(FLAGS),
+    run: Run::Write(propagate),
+};
+
+fn feed(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
+    let name = args.try_get(1).map(|name| core::str::from_utf8(name).map_err(|_| SYNTAX));
+    cx.effects.switch_replication(name.transpose()?.map(String::from));
+    reply.ok();
+    Ok(())
+}
+
+fn propagate(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
+    if cx.effects.replication.is_enabled() {
+        cx.effects.replication.propagate_global(args.from(1));
+    }
+    reply.ok();
+    Ok(())
+}

@@ -1,0 +1,146 @@
+//! Argument parsing shared by `XREAD` and `XREADGROUP`.
+
+use core::ops::Range;
+
+use crate::command::Args;
+use crate::commands::options;
+use crate::error::{CommandError, Result, SYNTAX};
+
+const NOT_INTEGER: CommandError =
+    CommandError::fixed("ERR timeout is not an integer or out of range");
+const NEGATIVE: CommandError = CommandError::fixed("ERR timeout is negative");
+const GROUP: CommandError = CommandError::fixed(
+    "ERR The GROUP option is only supported by XREADGROUP. You called XREAD instead.",
+);
+const NOACK: CommandError = CommandError::fixed(
+    "ERR The NOACK option is only supported by XREADGROUP. You called XREAD instead.",
+);
+const CLAIM: CommandError = CommandError::fixed(
+    "ERR The CLAIM option is only supported by XREADGROUP. You called XREAD instead.",
+);
+const IDLE_NOT_INTEGER: CommandError =
+    CommandError::fixed("ERR min-idle-time is not an integer or out of range");
+const IDLE_NEGATIVE: CommandError =
+    CommandError::fixed("ERR min-idle-time must be a positive integer");
+const NO_GROUP: CommandError = CommandError::fixed("ERR Missing GROUP option for XREADGROUP");
+const UNBALANCED: CommandError = CommandError::fixed(
+    "ERR Unbalanced 'xread' list of streams: for each stream key an ID, '+', or '$' must \
+     be specified.",
+);
+const UNBALANCED_GROUP: CommandError = CommandError::fixed(
+    "ERR Unbalanced 'xreadgroup' list of streams: for each stream key an ID or '>' must be \
+     specified.",
+);
+
+/// Distinguishes `XREAD` from `XREADGROUP`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Kind {
+    Plain,
+    Group,
+}
+
+/// The parsed arguments.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct ReadArgs<'a> {
+    /// Maximum number of entries per stream.
+    pub count: usize,
+    /// The `BLOCK` timeout in milliseconds. Zero means no timeout.
+    pub block_ms: Option<u64>,
+    /// The group and consumer names.
+    pub group: Option<(&'a [u8], &'a [u8])>,
+    /// `NOACK`.
+    pub no_ack: bool,
+    /// `CLAIM`: minimum idle time in milliseconds of the pending entries to claim.
+    pub claim_idle_ms: Option<i64>,
+    /// Argument index of the first key.
+    first: usize,
+    streams: usize,
+}
+
+impl<'a> ReadArgs<'a> {
+    /// Parses the request.
+    ///
+    /// # Errors
+    /// Returns Redis's error for an invalid or missing option.
+    pub fn parse(args: &Args<'a>, kind: Kind) -> Result<ReadArgs<'a>> {
+        let mut parsed = ReadArgs {
+            count: usize::MAX,
+            block_ms: None,
+            group: None,
+            no_ack: false,
+            claim_idle_ms: None,
+            first: 0,
+            streams: 0,
+        };
+        let mut at = 1;
+        while at < args.len() && parsed.streams == 0 {
+            at += parsed.parse_option(args, at, kind)?;
+        }
+        if parsed.streams == 0 {
+            return Err(SYNTAX);
+        }
+        if kind == Kind::Group && parsed.group.is_none() {
+            return Err(NO_GROUP);
+        }
+        Ok(parsed)
+    }
+
+    /// Parses the option at index `at` and returns how many arguments it consumed.
+    fn parse_option(&mut self, args: &Args<'a>, at: usize, kind: Kind) -> Result<usize> {
+        let (arg, remaining) = (args.get(at), args.len() - at - 1);
+        if remaining > 0 && options::is(arg, "block") {
+            self.block_ms = Some(timeout(args.get(at + 1))?);
+            return Ok(2);
+        }
+        if remaining > 0 && options::is(arg, "count") {
+            // Zero or a negative count means no limit.
+            let count = options::integer(args.get(at + 1))?;
+            self.count = usize::try_from(count).ok().filter(|&n| n > 0).unwrap_or(usize::MAX);
+            return Ok(2);
+        }
+        if remaining > 0 && options::is(arg, "streams") {
+            if !remaining.is_multiple_of(2) {
+                return Err(if kind == Kind::Group { UNBALANCED_GROUP } else { UNBALANCED });
+            }
+            (self.first, self.streams) = (at + 1, remaining / 2);
+            return Ok(1 + remaining);
+        }
+        if remaining > 1 && options::is(arg, "group") {
+            if kind == Kind::Plain {
+                return Err(GROUP);
+            }
+            self.group = Some((args.get(at + 1), args.get(at + 2)));
+            return Ok(3);
+        }
+        if remaining > 0 && options::is(arg, "claim") {
+            if kind == Kind::Plain {
+                return Err(CLAIM);
+            }
+            let idle_ms = options::integer_or(args.get(at + 1), IDLE_NOT_INTEGER)?;
+            self.claim_idle_ms = Some(Some(idle_ms).filter(|ms| *ms >= 0).ok_or(IDLE_NEGATIVE)?);
+            return Ok(2);
+        }
+        if options::is(arg, "noack") {
+            if kind == Kind::Plain {
+                return Err(NOACK);
+            }
+            self.no_ack = true;
+            return Ok(1);
+        }
+        Err(SYNTAX)
+    }
+
+    /// Returns the argument indexes of the keys.
+    pub fn keys(&self) -> Range<usize> {
+        self.first..self.first + self.streams
+    }
+
+    /// Returns the argument index of the ID that belongs to the key at index `key`.
+    pub fn id_index(&self, key: usize) -> usize {
+        key + self.streams
+    }
+}
+
+fn timeout(text: &[u8]) -> Result<u64> {
+    u64::try_from(options::integer_or(text, NOT_INTEGER)?).map_err(|_| NEGATIVE)
+}

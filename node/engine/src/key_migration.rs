@@ -1,0 +1,50 @@
+//! Support for `MIGRATE`: serializes a key for another server and detects changes made before the
+//! key is deleted here.
+
+use alloc::vec::Vec;
+
+use crate::digest::entry_digest;
+use crate::engine::Engine;
+use crate::keyspace::Entry;
+use crate::rdb;
+
+/// A key serialized for `MIGRATE`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct MigratingKey {
+    /// The value in `DUMP` format.
+    pub payload: Vec<u8>,
+    /// Expiration time in milliseconds since the Unix epoch.
+    pub expire_at_ms: Option<u64>,
+    /// Digest of the key. `quoris.departed` deletes the key only if it still has this digest.
+    pub digest: u128,
+}
+
+impl Engine {
+    /// Serializes a key for `MIGRATE`. Returns `None` if it is missing or expired at `now_ms`.
+    pub fn dump_for_migrate(&self, db: u16, key: &[u8], now_ms: u64) -> Option<MigratingKey> {
+        let entry = self.live_entry(db, key, now_ms)?;
+        let digest = entry_digest(db, entry, &mut Vec::new());
+        Some(MigratingKey { payload: rdb::dump(entry), expire_at_ms: entry.expire_at_ms(), digest })
+    }
+
+    /// Returns whether the key still exists and matches [`MigratingKey::digest`].
+    pub fn is_unchanged(&self, db: u16, key: &[u8], digest: u128, now_ms: u64) -> bool {
+        let current = self.live_entry(db, key, now_ms);
+        current.is_some_and(|entry| entry_digest(db, entry, &mut Vec::new()) == digest)
+    }
+
+    /// Returns whether the key exists and has not expired at `now_ms`.
+    pub fn is_live(&self, db: u16, key: &[u8], now_ms: u64) -> bool {
+        self.live_entry(db, key, now_ms).is_some()
+    }
+
+    fn live_entry(&self, db: u16, key: &[u8], now_ms: u64) -> Option<&Entry> {
+        let now_ms = now_ms.max(self.last_stamp.now_ms);
+        // The database may have been selected before `databases` was lowered.
+        if db >= self.keyspace.database_count() {
+            return None;
+        }
+        let entry = self.keyspace.database(db).get(&self.keyspace.key(key))?;
+        entry.expire_at_ms().is_none_or(|at| at > now_ms).then_some(entry)
+    }
+}

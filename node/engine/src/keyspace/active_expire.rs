@@ -1,0 +1,196 @@
+//! The index and scan behind active expiration of keys and of their elements.
+//!
+//! ```text
+//! database ── bound per slot ── slot ── bound per part ── part ── expiry hint per entry
+//! ```
+//!
+//! Each level holds a lower bound on the expiration times below it. A scan skips everything that
+//! cannot be due, examines at most one table part needlessly, and rarely reads an entry that has
+//! not expired. Its cost is proportional to what it finds, regardless of the number of keys, their
+//! distribution over slots and their other TTLs. A bound can be too early after a key is deleted or
+//! its TTL extended; the next scan corrects it.
+//!
+//! The index is derived from the entries. It differs between replicas, and no client-visible
+//! behavior depends on it.
+
+use alloc::vec::Vec;
+
+use hashbrown::HashTable;
+
+use super::ValueRef;
+use super::expiry_hint::{ExpiryHint, ExpiryWindow};
+use super::database::Database;
+use super::min_tree::MinTree;
+use super::key::Key;
+use super::layout::Entry;
+use super::table::SlotTable;
+use crate::slot::{SLOT_COUNT, Slot};
+use crate::work::WorkBudget;
+
+/// Number of expiry hints checked per work unit.
+const HINTS_PER_UNIT: usize = 32;
+
+/// Every this many bytes of a key count as one more result, which bounds the result size.
+const KEY_BYTES_PER_RESULT: usize = 1024;
+
+/// At most this many bytes of a key are charged as work, because a key cannot be split across
+/// steps.
+const KEY_BYTES_CHARGED_MAX: usize = 32 * 1024;
+
+/// Position of an expiration scan within a database.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct ExpiryScanCursor {
+    slot: usize,
+    part: usize,
+}
+
+/// State of one step of an expiration scan.
+#[derive(Debug)]
+pub(crate) struct ExpiryScan<'a> {
+    /// The current time, in milliseconds since the Unix epoch.
+    pub now_ms: u64,
+    /// Approximate number of keys and fields that may still be found.
+    pub remaining: usize,
+    pub work: &'a mut WorkBudget,
+    pub found: Vec<Vec<u8>>,
+    /// A hash had more expired fields than `remaining` allowed.
+    pub has_more_fields: bool,
+}
+
+impl Database {
+    /// Returns whether an entry in `slot` may have expired at `now_ms`. There are no false
+    /// negatives.
+    #[inline]
+    pub fn may_have_expired(&self, slot: Slot, now_ms: u64) -> bool {
+        self.expiry_bounds.at(slot.index()) <= now_ms
+    }
+
+    /// Returns whether any entry may have expired at `now_ms`. There are no false negatives.
+    pub(crate) fn may_have_any_expired(&self, now_ms: u64) -> bool {
+        self.expiry_bounds.first() <= now_ms
+    }
+
+    /// Lowers the expiry bounds for a key whose hint was set to `due_ms`.
+    #[inline]
+    pub(super) fn lower_expiry_bound(&mut self, key: &Key<'_>, due_ms: Option<u64>) {
+        let Some(at_ms) = due_ms else { return };
+        if self.expiry_bounds.is_empty() {
+            self.expiry_bounds = MinTree::new(SLOT_COUNT, u64::MAX);
+        }
+        self.expiry_bounds.lower(key.slot.index(), at_ms);
+        if let Some(SlotTable::Many(parts)) = self.slots.get_mut(key.slot.index()) {
+            parts.lower_expiry_bound(key.hash, at_ms);
+        }
+    }
+
+    /// Updates the hint and bounds of a key after the TTLs of its elements changed.
+    pub fn track_element_expiry(&mut self, key: &Key<'_>) {
+        let due_ms = self.get_mut(key).and_then(Entry::refresh_expiry_hint);
+        self.lower_expiry_bound(key, due_ms);
+    }
+
+    /// Runs one scan step from `cursor` and advances it. Returns true, and resets the cursor, at
+    /// the end of the database.
+    pub(crate) fn scan_expired(&mut self, cursor: &mut ExpiryScanCursor, scan: &mut ExpiryScan<'_>) -> bool {
+        while let Some(slot) = self.expiry_bounds.next_due(cursor.slot, scan.now_ms) {
+            if scan.is_exhausted() {
+                return false;
+            }
+            if self.is_unserved(slot) {
+                *cursor = ExpiryScanCursor { slot: slot + 1, part: 0 };
+                continue;
+            }
+            if slot != cursor.slot {
+                *cursor = ExpiryScanCursor { slot, part: 0 };
+            }
+            let since_ms = self.expiry_bounds.at(slot);
+            let Some(first_ms) = self.slots[slot].scan_expired(&mut cursor.part, since_ms, scan)
+            else {
+                return false;
+            };
+            self.expiry_bounds.set(slot, first_ms);
+            *cursor = ExpiryScanCursor { slot: slot + 1, part: 0 };
+        }
+        *cursor = ExpiryScanCursor::default();
+        true
+    }
+}
+
+impl SlotTable {
+    /// Scans from `part` and advances it. Returns the new bound for the slot, or `None` if the step
+    /// ended first.
+    fn scan_expired(
+        &mut self,
+        part: &mut usize,
+        since_ms: u64,
+        scan: &mut ExpiryScan<'_>,
+    ) -> Option<u64> {
+        let parts = match self {
+            SlotTable::One(table) => return scan.scan_table(table, since_ms),
+            SlotTable::Many(parts) => parts,
+        };
+        while let Some(next) = parts.expiry_bounds.next_due(*part, scan.now_ms) {
+            *part = next;
+            if scan.is_exhausted() {
+                return None;
+            }
+            let since_ms = parts.expiry_bounds.at(next);
+            let first_ms = scan.scan_table(parts.table_mut(next), since_ms)?;
+            parts.expiry_bounds.set(next, first_ms);
+            *part = next + 1;
+        }
+        Some(parts.expiry_bounds.first())
+    }
+}
+
+impl ExpiryScan<'_> {
+    fn is_exhausted(&self) -> bool {
+        self.remaining == 0 || self.work.is_exhausted()
+    }
+
+    /// Scans a table in which nothing expires before `since_ms`. Returns its new bound, or `None`
+    /// if the step ended first.
+    fn scan_table(&mut self, table: &mut HashTable<Entry>, since_ms: u64) -> Option<u64> {
+        self.work.charge(1 + table.len() / HINTS_PER_UNIT);
+        let window = ExpiryWindow::between(since_ms, self.now_ms);
+        let mut first_ms = u64::MAX;
+        for entry in table.iter_mut() {
+            let next_ms = match window.next_ms(entry.expiry_hint()) {
+                Some(next_ms) => next_ms,
+                None => self.check_entry(entry)?,
+            };
+            first_ms = first_ms.min(next_ms);
+        }
+        Some(first_ms)
+    }
+
+    /// Reads an entry whose hint is due and collects it if it has expired. Returns its expiration
+    /// time, or `None` if the step must end.
+    fn check_entry(&mut self, entry: &mut Entry) -> Option<u64> {
+        self.work.charge(1);
+        let due_ms = entry.due_ms();
+        entry.set_expiry_hint(ExpiryHint::relative_to(self.now_ms, due_ms));
+        let at_ms = due_ms.unwrap_or(u64::MAX);
+        if at_ms <= self.now_ms {
+            // Each step must find at least one key, or the scan might never finish.
+            if self.remaining == 0 || self.work.is_exhausted() && !self.found.is_empty() {
+                return None;
+            }
+            let fields = match entry.value() {
+                ValueRef::Hash(hash) => hash.expired_len(self.now_ms, self.remaining),
+                _ => 0,
+            };
+            self.work.charge(fields / HINTS_PER_UNIT);
+            self.has_more_fields |= fields == self.remaining;
+            let key = entry.key();
+            self.remaining = self.remaining.saturating_sub(fields.max(1) + key.len() / KEY_BYTES_PER_RESULT);
+            self.work.charge_bytes(key.len().min(KEY_BYTES_CHARGED_MAX));
+            self.found.push(key.to_vec());
+        }
+        Some(at_ms)
+    }
+}
+
+#[cfg(test)]
+#[path = "due_tests.rs"]
+mod tests;

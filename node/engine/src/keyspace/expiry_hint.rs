@@ -1,0 +1,129 @@
+//! An approximate expiration time, stored in the 16 spare bits of an entry's pointer.
+//!
+//! ```text
+//! 0                                        never expires
+//! 1 │ far 1 │ ticks modulo 2^14, 14 bits   a tick is 128 ms, or 65.5 s if far is set
+//! ```
+//!
+//! Active expiration scans the contiguous pointers of a table and reads an entry only if its hint
+//! is due. It can skip dozens of entries in the time of one cache miss, at no extra memory cost.
+//!
+//! A hint wraps around every 35 minutes (12 days if far), like a slot in a timer wheel. It can
+//! therefore be due too early; the scan then recomputes it, at the coarse resolution if the
+//! expiration is distant. No wraparound may go unnoticed either. [`ExpiryWindow`] handles this by
+//! covering the whole time since all hints were last checked.
+
+/// Number of bits that count ticks.
+const TICK_BITS: u32 = 14;
+const TICK_MASK: u64 = (1 << TICK_BITS) - 1;
+const IS_SET: u16 = 1 << 15;
+const IS_FAR: u16 = 1 << 14;
+/// Base-2 logarithm of the tick length in milliseconds.
+const NEAR: u32 = 7;
+const FAR: u32 = 16;
+
+/// An approximate expiration time that lets scans skip an entry without reading it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct ExpiryHint(pub(super) u16);
+
+impl ExpiryHint {
+    /// Returns the fine-grained hint for an expiration time.
+    #[inline]
+    pub(super) fn at(due_ms: Option<u64>) -> ExpiryHint {
+        match due_ms {
+            None => ExpiryHint(0),
+            Some(at_ms) => ExpiryHint(IS_SET | (at_ms >> NEAR & TICK_MASK) as u16),
+        }
+    }
+
+    /// Like [`ExpiryHint::at`], but uses the coarse resolution if the fine one would wrap around
+    /// first.
+    pub(super) fn relative_to(now_ms: u64, due_ms: Option<u64>) -> ExpiryHint {
+        match due_ms {
+            Some(at_ms) if at_ms.saturating_sub(now_ms) >> NEAR >= TICK_MASK => {
+                ExpiryHint(IS_SET | IS_FAR | (at_ms >> FAR & TICK_MASK) as u16)
+            }
+            _ => Self::at(due_ms),
+        }
+    }
+}
+
+/// The time interval in which a scan treats hints as due.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct ExpiryWindow {
+    near: Span,
+    far: Span,
+}
+
+/// An [`ExpiryWindow`] in ticks of one resolution.
+#[derive(Clone, Copy, Debug)]
+struct Span {
+    now: u64,
+    ticks: u64,
+}
+
+impl ExpiryWindow {
+    /// Covers `since_ms..=now_ms`. No remaining entry may expire before `since_ms`.
+    pub(super) fn between(since_ms: u64, now_ms: u64) -> ExpiryWindow {
+        let span = |step: u32| {
+            let now = now_ms >> step;
+            Span { now, ticks: now.saturating_sub(since_ms >> step) }
+        };
+        ExpiryWindow { near: span(NEAR), far: span(FAR) }
+    }
+
+    /// Returns `None` if the hint is due within the window, otherwise the next time it will be due.
+    #[inline]
+    pub(super) fn next_ms(&self, hint: ExpiryHint) -> Option<u64> {
+        if hint.0 & IS_SET == 0 {
+            return Some(u64::MAX);
+        }
+        let (span, step) = if hint.0 & IS_FAR == 0 { (self.near, NEAR) } else { (self.far, FAR) };
+        let ticks_ago = span.now.wrapping_sub(hint.0.into()) & TICK_MASK;
+        let is_not_due = ticks_ago > span.ticks;
+        is_not_due.then(|| (span.now + TICK_MASK + 1 - ticks_ago) << step)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::rng::Rng;
+
+    #[test]
+    fn hint_is_due_at_expiry_and_rarely_earlier() {
+        let mut rng = Rng::new(1);
+        for round in 0..300 {
+            let span_ms = 1 << (8 + round % 30);
+            let start_ms = 1_700_000_000_000 + rng.below(1 << 40) as u64;
+            let due_ms = start_ms + rng.below(span_ms) as u64;
+            let (mut hint, mut false_positives) = (ExpiryHint::at(Some(due_ms)), 0);
+            // Scan at random intervals and track the lower bound, as active expiration does.
+            let (mut since_ms, mut now_ms) = (start_ms, start_ms);
+            loop {
+                now_ms += 1 + rng.below(span_ms / 64) as u64;
+                let bound_ms = match ExpiryWindow::between(since_ms, now_ms).next_ms(hint) {
+                    Some(next_ms) => {
+                        assert!(now_ms < next_ms && next_ms <= due_ms);
+                        next_ms
+                    }
+                    None if now_ms >= due_ms => break,
+                    None => {
+                        hint = ExpiryHint::relative_to(now_ms, Some(due_ms));
+                        false_positives += u64::from(due_ms - now_ms > 1 << (FAR + 1));
+                        due_ms
+                    }
+                };
+                let others_ms = now_ms + rng.below(span_ms / 32) as u64;
+                since_ms = others_ms.min(bound_ms);
+            }
+            let years = span_ms as u64 >> (FAR + TICK_BITS);
+            assert!(false_positives <= 1 + years, "{false_positives} times in {span_ms} ms");
+        }
+    }
+
+    #[test]
+    fn hint_without_expiry_is_never_due() {
+        assert_eq!(ExpiryWindow::between(0, u64::MAX).next_ms(ExpiryHint::at(None)), Some(u64::MAX));
+    }
+}

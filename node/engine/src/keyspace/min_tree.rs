@@ -1,0 +1,162 @@
+//! A tree of minimums over an array of timestamps.
+//!
+//! ```text
+//! top     ── the minimum of each 32 nodes below
+//!  …
+//! times   ── one per index
+//! ```
+//!
+//! Lowering a time costs one comparison unless it becomes the minimum of its group. Finding the
+//! next index that is due takes logarithmic time.
+
+use alloc::vec;
+use alloc::vec::Vec;
+
+/// Number of children per node.
+const FANOUT: usize = 32;
+
+/// An array of times, in milliseconds since the Unix epoch, with fast minimum queries.
+#[derive(Debug, Default)]
+pub(super) struct MinTree {
+    /// The leaves first, then each level above. The last has at most [`FANOUT`] nodes.
+    rows: Vec<Vec<u64>>,
+}
+
+impl MinTree {
+    /// Creates `len` leaves that are all `at_ms`.
+    pub(super) fn new(len: usize, at_ms: u64) -> Self {
+        let mut tree = MinTree { rows: vec![vec![at_ms; len]] };
+        tree.raise_top();
+        tree
+    }
+
+    #[inline]
+    pub(super) fn is_empty(&self) -> bool {
+        self.rows.is_empty()
+    }
+
+    /// Returns the time at `index`, or `u64::MAX` if it is out of range.
+    #[inline]
+    pub(super) fn at(&self, index: usize) -> u64 {
+        self.rows.first().and_then(|times| times.get(index)).copied().unwrap_or(u64::MAX)
+    }
+
+    /// Returns the minimum of all times.
+    pub(super) fn first(&self) -> u64 {
+        self.rows.last().map_or(u64::MAX, |top| least(top))
+    }
+
+    /// Appends a leaf.
+    pub(super) fn push(&mut self, at_ms: u64) {
+        let mut index = self.rows.first().map_or(0, Vec::len);
+        let last = index;
+        for row in &mut self.rows {
+            if index == row.len() {
+                row.push(u64::MAX);
+            }
+            index /= FANOUT;
+        }
+        self.raise_top();
+        self.lower(last, at_ms);
+    }
+
+    /// Sets the time at `index` to `at_ms` if that is earlier.
+    #[inline]
+    pub(super) fn lower(&mut self, mut index: usize, at_ms: u64) {
+        for row in &mut self.rows {
+            if row[index] <= at_ms {
+                return;
+            }
+            row[index] = at_ms;
+            index /= FANOUT;
+        }
+    }
+
+    pub(super) fn set(&mut self, mut index: usize, at_ms: u64) {
+        self.rows[0][index] = at_ms;
+        for above in 1..self.rows.len() {
+            index /= FANOUT;
+            let below = &self.rows[above - 1];
+            let end = below.len().min((index + 1) * FANOUT);
+            self.rows[above][index] = least(&below[index * FANOUT..end]);
+        }
+    }
+
+    /// Returns the first index from `index` on whose time is at most `now_ms`.
+    pub(super) fn next_due(&self, mut index: usize, now_ms: u64) -> Option<usize> {
+        let mut height = 0;
+        loop {
+            let row = self.rows.get(height)?;
+            let is_top = height + 1 == self.rows.len();
+            let end = if is_top { row.len() } else { row.len().min((index / FANOUT + 1) * FANOUT) };
+            match (index..end).find(|&at| row[at] <= now_ms) {
+                Some(found) if height == 0 => return Some(found),
+                Some(found) => {
+                    height -= 1;
+                    index = found * FANOUT;
+                }
+                None if is_top => return None,
+                None => {
+                    height += 1;
+                    index = index / FANOUT + 1;
+                }
+            }
+        }
+    }
+
+    /// Returns the heap memory used, in bytes.
+    pub(super) fn allocated(&self) -> usize {
+        self.rows.iter().map(|row| row.capacity() * size_of::<u64>()).sum()
+    }
+
+    /// Adds levels until the top has at most [`FANOUT`] nodes.
+    fn raise_top(&mut self) {
+        while let Some(top) = self.rows.last()
+            && top.len() > FANOUT
+        {
+            let above = top.chunks(FANOUT).map(least).collect();
+            self.rows.push(above);
+        }
+    }
+}
+
+fn least(times: &[u64]) -> u64 {
+    times.iter().copied().min().unwrap_or(u64::MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::rng::Rng;
+
+    #[test]
+    fn matches_linear_search() {
+        for len in [1, 31, 32, 33, 1024, 1025, 5000] {
+            let mut rng = Rng::new(len as u64);
+            let (mut tree, mut plain) = (MinTree::new(len, 500), vec![500; len]);
+            for step in 0..2000 {
+                let (index, at_ms) = (rng.below(plain.len()), rng.below(1000) as u64);
+                match step % 4 {
+                    0 => {
+                        tree.push(at_ms);
+                        plain.push(at_ms);
+                    }
+                    1 => {
+                        tree.lower(index, at_ms);
+                        plain[index] = at_ms.min(plain[index]);
+                    }
+                    _ => {
+                        let at_ms = if step % 8 == 2 { at_ms } else { u64::MAX };
+                        tree.set(index, at_ms);
+                        plain[index] = at_ms;
+                    }
+                }
+                let (from, now_ms) = (rng.below(plain.len() + 1), rng.below(1000) as u64 / 10);
+                let expected = (from..plain.len()).find(|&at| plain[at] <= now_ms);
+                assert_eq!(tree.next_due(from, now_ms), expected, "of {len} from {from}");
+                assert_eq!(tree.first(), least(&plain));
+                assert_eq!(tree.at(index), plain[index]);
+            }
+        }
+    }
+}

@@ -1,0 +1,126 @@
+//! Deterministic selection of a random key.
+//!
+//! All replicas must select the same key whatever their table layout, so the selection follows key
+//! hash order. Sorting all keys of a large slot would take linear time. The hash space is instead
+//! split into equal ranges; one range is picked at random, then one key within it. Hashes are
+//! uniform enough that the bias is a few percent at most.
+
+use alloc::vec::Vec;
+
+use super::database::Database;
+use super::key::KeyHasher;
+use super::layout::Entry;
+use super::table::{POSITION_BITS, SlotTable, position};
+
+/// A hash range holds between this many and twice this many keys on average.
+const RANGE_LEN: usize = 256;
+
+impl Database {
+    /// Picks a random hash range, then a random key in it that satisfies `wanted`. Returns `None`
+    /// if the range has no such key. `below(n)` must return a random number in `0..n`.
+    pub fn choose(
+        &self,
+        hasher: &KeyHasher,
+        below: &mut dyn FnMut(usize) -> usize,
+        wanted: &mut dyn FnMut(&Entry) -> bool,
+    ) -> Option<&Entry> {
+        let table = &self.slots[self.slot_of_nth(below(self.len()))?];
+        let bits = (table.len() / RANGE_LEN).checked_ilog2().unwrap_or(0);
+        let range = below(1 << bits) as u64;
+        let width = POSITION_BITS - bits;
+        let mut keys = table.entries_in_range(range << width, (range + 1) << width, hasher, wanted);
+        if keys.is_empty() {
+            return None;
+        }
+        let chosen = below(keys.len());
+        let (_, (_, entry), _) = keys.select_nth_unstable_by(chosen, |(one, a), (other, b)| {
+            one.cmp(other).then_with(|| a.key().cmp(b.key()))
+        });
+        Some(entry)
+    }
+}
+
+impl SlotTable {
+    /// Returns the `wanted` entries with positions in `from..end`, unordered, with their positions.
+    fn entries_in_range(
+        &self,
+        from: u64,
+        end: u64,
+        hasher: &KeyHasher,
+        wanted: &mut dyn FnMut(&Entry) -> bool,
+    ) -> Vec<(u64, &Entry)> {
+        let (mut found, mut next) = (Vec::new(), Some(from));
+        while let Some(at) = next.filter(|&at| at < end) {
+            let (table, following) = self.part_from(at);
+            for entry in table.iter().filter(|entry| wanted(entry)) {
+                let position = position(hasher.hash(entry.key()));
+                if (from..end).contains(&position) {
+                    found.push((position, entry));
+                }
+            }
+            next = following;
+        }
+        found
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use alloc::collections::BTreeMap;
+    use alloc::format;
+
+    use super::*;
+    use crate::keyspace::{Content, Key, StringRef};
+    use crate::rng::Rng;
+
+    /// Builds a database with all keys in one slot.
+    fn single_slot(keys: impl Iterator<Item = usize>, hasher: &KeyHasher) -> Database {
+        let mut database = Database::default();
+        for n in keys {
+            let name = format!("{{tag}}{n}");
+            let key = Key::new(name.as_bytes(), hasher);
+            let entry = Entry::new(key.bytes, Content::String(StringRef::Integer(1)), None);
+            database.insert(&key, entry, hasher);
+        }
+        database
+    }
+
+    #[test]
+    fn selection_is_nearly_uniform_and_visits_few_keys() {
+        let hasher = KeyHasher::new([7; 16]);
+        for len in [1, 10, 1000] {
+            let database = single_slot(0..len, &hasher);
+            let (mut rng, mut chosen) = (Rng::new(1), BTreeMap::new());
+            for _ in 0..len * 15 {
+                let mut visited = 0;
+                let entry = database.choose(&hasher, &mut |end| rng.below(end), &mut |_| {
+                    visited += 1;
+                    true
+                });
+                assert!(visited <= 2000, "visited {visited} of {len} keys");
+                *chosen.entry(entry.expect("there are keys").key()).or_insert(0) += 1;
+            }
+            assert_eq!(chosen.len(), len, "every key is selected at least once");
+            assert!(chosen.values().all(|&count| count < 45), "no key is selected three times as often as expected");
+        }
+    }
+
+    #[test]
+    fn selection_is_independent_of_table_history() {
+        let hasher = KeyHasher::new([7; 16]);
+        let fresh = single_slot(0..600, &hasher);
+        let mut shrunk = single_slot(0..5000, &hasher);
+        for n in 600..5000 {
+            let name = format!("{{tag}}{n}");
+            shrunk.remove(&Key::new(name.as_bytes(), &hasher), &hasher).expect("the key exists");
+        }
+        for seed in 0..200 {
+            let draw = |database: &Database| {
+                let mut rng = Rng::new(seed);
+                let entry = database.choose(&hasher, &mut |end| rng.below(end), &mut |_| true);
+                entry.expect("there are keys").key().to_vec()
+            };
+            assert_eq!(draw(&fresh), draw(&shrunk));
+        }
+    }
+}

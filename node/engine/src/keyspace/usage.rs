@@ -1,0 +1,124 @@
+//! LRU and LFU metadata: 24 bits per entry, used for eviction.
+//!
+//! ```text
+//! LRU   seconds modulo 2^24 of the last use
+//! LFU   minutes modulo 2^16 of the last decay, then a logarithmic counter of 8 bits
+//! ```
+//!
+//! Reads update the metadata and are not replicated, so it is the only part of an entry that
+//! differs between replicas. It is excluded from snapshots and digests, and applying a log entry
+//! must not depend on it. The leader uses it to select the keys whose eviction it proposes.
+//!
+//! The counter works as in Redis: an access increments it with probability 1 / ((counter - 5) * 10
+//! + 1), and each idle minute decrements it.
+
+use super::rank::EvictionRank;
+
+/// All bits of a record.
+pub const MASK: u32 = (1 << 24) - 1;
+
+/// Initial LFU counter, which protects a new entry from immediate eviction.
+const COUNTER_START: u32 = 5;
+const LOG_FACTOR: u32 = 10;
+
+/// The time of an access, and whether LRU or LFU metadata is kept.
+#[derive(Clone, Copy, Debug)]
+pub struct AccessClock {
+    /// Milliseconds since the Unix epoch.
+    pub now_ms: u64,
+    /// Whether frequency is recorded instead of time.
+    pub track_frequency: bool,
+}
+
+impl AccessClock {
+    /// Returns the metadata of a newly created entry.
+    #[inline]
+    pub fn fresh(self) -> u32 {
+        if self.track_frequency {
+            minutes(self.now_ms) << 8 | COUNTER_START
+        } else {
+            seconds(self.now_ms)
+        }
+    }
+
+    /// Returns the metadata after an access.
+    #[inline]
+    pub fn used(self, record: u32) -> u32 {
+        if !self.track_frequency {
+            return seconds(self.now_ms);
+        }
+        let counter = u32::from(frequency(record, self.now_ms));
+        minutes(self.now_ms) << 8 | log_increment(counter, self.now_ms ^ u64::from(record) << 32)
+    }
+
+    /// Returns the eviction rank of an entry that was just accessed.
+    #[inline]
+    pub(super) fn rank(self, record: u32) -> EvictionRank {
+        if self.track_frequency { EvictionRank::of_frequency(record as u8) } else { EvictionRank::default() }
+    }
+
+    /// Builds the metadata for an explicit idle time or LFU counter. Returns `None` if the one that
+    /// the policy tracks is not given.
+    pub fn encode(self, idle_seconds: Option<u64>, frequency: Option<u8>) -> Option<u32> {
+        if self.track_frequency {
+            return frequency.map(|count| minutes(self.now_ms) << 8 | u32::from(count));
+        }
+        // The idle time saturates at the largest representable value.
+        let idle = idle_seconds.map(|idle| u32::try_from(idle).unwrap_or(MASK).min(MASK));
+        idle.map(|idle| seconds(self.now_ms).wrapping_sub(idle) & MASK)
+    }
+}
+
+/// The seconds since the last use.
+pub fn idle_seconds(record: u32, now_ms: u64) -> u32 {
+    seconds(now_ms).wrapping_sub(record) & MASK
+}
+
+/// Returns the LFU counter after decay.
+pub fn frequency(record: u32, now_ms: u64) -> u8 {
+    let passed = minutes(now_ms).wrapping_sub(record >> 8) & 0xffff;
+    (record & 0xff).saturating_sub(passed) as u8
+}
+
+fn log_increment(counter: u32, noise: u64) -> u32 {
+    if counter == 255 {
+        return counter;
+    }
+    let odds = counter.saturating_sub(COUNTER_START) * LOG_FACTOR + 1;
+    let drawn = noise.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 33;
+    counter + u32::from(drawn.is_multiple_of(u64::from(odds)))
+}
+
+#[inline]
+fn seconds(now_ms: u64) -> u32 {
+    (now_ms / 1000) as u32 & MASK
+}
+
+fn minutes(now_ms: u64) -> u32 {
+    (now_ms / 60_000) as u32 & 0xffff
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn idle_time_survives_the_clock_wrapping_around() {
+        let start = u64::from(MASK) * 1000;
+        let record = AccessClock { now_ms: start, track_frequency: false }.fresh();
+        assert_eq!(idle_seconds(record, start + 5000), 5);
+    }
+
+    #[test]
+    fn lfu_counter_rises_with_access_and_decays_with_time() {
+        let at = |now_ms| AccessClock { now_ms, track_frequency: true };
+        let mut record = at(0).fresh();
+        for now_ms in 0..10_000 {
+            record = at(now_ms).used(record);
+        }
+        let risen = frequency(record, 10_000);
+        assert!((10..200).contains(&risen), "ten thousand uses gave {risen}");
+        assert_eq!(frequency(record, 10_000 + 60_000 * 3), risen - 3);
+        assert_eq!(frequency(record, 60_000 * 1000), 0);
+    }
+}

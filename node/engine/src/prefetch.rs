@@ -1,0 +1,150 @@
+//! Prefetches the memory that a group of commands will access, before the first of them runs.
+//!
+//! A command on a member of a large collection can take up to eight dependent cache misses, each as
+//! expensive as about a hundred instructions:
+//!
+//! ```text
+//! ```text
+//! slot table → bucket → entry → collection → its table → index segment → bucket → record
+//! ```
+//!
+//! Commands are therefore prefetched together, in rounds. Each round requests only the memory that
+//! the next round reads, so the CPU overlaps the misses of all commands. Results never depend on
+//! what is found, so keys are not compared: any entry that matches seven bits of the hash is used.
+
+use crate::command::{Args, PreparedKey};
+use crate::engine::Engine;
+use crate::keyspace::{Entry, ValueRef};
+use crate::spec::Group;
+use crate::types::LookupPrefetch;
+
+/// Maximum number of commands prefetched together.
+pub const PREFETCH_BATCH: usize = 16;
+
+/// The key, and optionally the member, that a command is about to access.
+#[derive(Clone, Copy)]
+pub struct PrefetchTarget<'a> {
+    db: u16,
+    key: PreparedKey,
+    /// The first set member or hash field in the arguments.
+    member: Option<&'a [u8]>,
+}
+
+impl<'a> PrefetchTarget<'a> {
+    /// Returns `None` if `args` carries no precomputed key hash.
+    #[inline]
+    pub fn new(db: u16, group: Group, args: &Args<'a>) -> Option<Self> {
+        let key = args.prepared_key()?;
+        let member = match group {
+            Group::Hash | Group::Set => args.try_get(key.arg_index as usize + 1),
+            _ => None,
+        };
+        Some(PrefetchTarget { db, key, member })
+    }
+}
+
+impl Engine {
+    /// Prefetches the memory that up to [`PREFETCH_BATCH`] commands will access.
+    pub fn prefetch(&self, upcoming: &[Option<PrefetchTarget<'_>>]) {
+        let databases = self.keyspace.database_count();
+        let targets = || upcoming.iter().flatten().filter(|target| target.db < databases);
+        for target in targets() {
+            self.keyspace.database(target.db).prefetch_table(target.key.slot);
+        }
+        let (mut found, mut len) = ([None; PREFETCH_BATCH], 0);
+        for target in targets() {
+            let entry = self.keyspace.database(target.db).prefetch_entry(target.key.slot, target.key.hash);
+            if let (Some(entry), Some(member), true) = (entry, target.member, len < PREFETCH_BATCH) {
+                found[len] = Some((entry, member));
+                len += 1;
+            }
+        }
+        if len > 0 {
+            prefetch_members(&found[..len]);
+        }
+    }
+}
+
+/// Runs the prefetch rounds inside hashes and sets whose entries were already prefetched.
+fn prefetch_members(found: &[Option<(&Entry, &[u8])>]) {
+    let found = || found.iter().flatten();
+    found().for_each(|(entry, _)| entry.value().prefetch());
+    found().for_each(|(entry, _)| match entry.value() {
+        ValueRef::Set(set) => set.prefetch(),
+        ValueRef::Hash(hash) => hash.prefetch(),
+        _ => {}
+    });
+    let mut searches: [Option<LookupPrefetch<'_>>; PREFETCH_BATCH] = [const { None }; PREFETCH_BATCH];
+    for ((entry, member), search) in found().zip(&mut searches) {
+        *search = match entry.value() {
+            ValueRef::Set(set) => set.begin_search(member),
+            ValueRef::Hash(hash) => hash.begin_search(member),
+            _ => None,
+        };
+    }
+    searches.iter_mut().flatten().for_each(LookupPrefetch::probe_index);
+    searches.iter().flatten().for_each(LookupPrefetch::prefetch_chunk);
+    searches.iter().flatten().for_each(LookupPrefetch::prefetch_record);
+}
+
+#[cfg(test)]
+mod tests {
+    use alloc::format;
+    use alloc::vec::Vec;
+
+    use super::*;
+    use crate::{Interests, Rng, Seeds, Settings, Stamp};
+
+    /// Returns a random command on one of eight keys, which may hold a different type.
+    fn command(rng: &mut Rng) -> Vec<u8> {
+        let key = format!("key:{}", rng.below(8));
+        let member = format!("member:{}", rng.below(9000));
+        let number = format!("{}", rng.below(3000));
+        let long = [b'x'; 300];
+        let words: &[&[u8]] = match rng.below(2000) {
+            0..3 => &[b"DEL", key.as_bytes()],
+            3 => &[b"SET", key.as_bytes(), b"string"],
+            4 => &[b"SELECT", b"1"],
+            5..8 => &[b"SELECT", b"0"],
+            8..100 => &[b"HSET", key.as_bytes(), member.as_bytes(), &long],
+            100..200 => &[b"SADD", key.as_bytes(), number.as_bytes()],
+            200..300 => &[b"SREM", key.as_bytes(), member.as_bytes()],
+            300..400 => &[b"HDEL", key.as_bytes(), member.as_bytes()],
+            400..500 => &[b"LPUSH", key.as_bytes(), member.as_bytes()],
+            500..1200 => &[b"SADD", key.as_bytes(), member.as_bytes(), number.as_bytes()],
+            _ => &[b"HSET", key.as_bytes(), member.as_bytes(), b"value"],
+        };
+        let mut encoded = Vec::new();
+        quoris_resp::encode_command(&mut encoded, words.iter().copied());
+        encoded
+    }
+
+    #[test]
+    fn prefetching_does_not_change_results() {
+        let engine = || Engine::new(Settings::default(), Seeds { hash: [9; 16] });
+        let (mut one_by_one, mut together) = (engine(), engine());
+        let apply = |engine: &mut Engine, payload: &[u8]| {
+            let mut applying = engine.begin(Stamp::default(), Interests::default());
+            applying.run_payload(payload).unwrap();
+            applying.finish();
+        };
+        let mut rng = Rng::new(3);
+        for _ in 0..1000 {
+            // A payload begins in database 0.
+            let (mut all, mut select) = (Vec::new(), Vec::new());
+            for _ in 0..40 {
+                let command = command(&mut rng);
+                all.extend_from_slice(&command);
+                if command[8..].starts_with(b"SELECT") {
+                    select = command;
+                } else {
+                    apply(&mut one_by_one, &[select.as_slice(), &command].concat());
+                }
+            }
+            apply(&mut together, &all);
+        }
+        let keys = one_by_one.keyspace().database(0).len();
+        assert!(keys > 4, "only {keys} keys remain");
+        assert_eq!(one_by_one.digest(), together.digest());
+    }
+}

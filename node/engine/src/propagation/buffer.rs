@@ -1,0 +1,251 @@
+//! Encodes the commands that one log entry adds to the replication stream.
+
+use alloc::string::String;
+use alloc::vec::Vec;
+
+use quoris_resp::encode_command;
+
+use super::ReplicationStream;
+use crate::command::Args;
+use crate::version::PLAIN_REPLICATION_COMMANDS;
+
+const MULTI: &[u8] = b"*1\r\n$5\r\nMULTI\r\n";
+const EXEC: &[u8] = b"*1\r\n$4\r\nEXEC\r\n";
+
+/// The RESP commands for Redis replicas produced by one log entry. Inserts `SELECT`, `MULTI` and
+/// `EXEC` as needed.
+#[derive(Debug, Default)]
+pub struct ReplicationBuffer {
+    /// A replication stream exists.
+    is_enabled: bool,
+    /// A switch of the stream that takes effect at the end of the entry.
+    pending_switch: Option<StreamSwitch>,
+    bytes: Vec<u8>,
+    selected: Option<u16>,
+    /// Emits `SELECT` before `MULTI`, as engine versions before [`PLAIN_REPLICATION_COMMANDS`] do.
+    selects_before_multi: bool,
+    /// Commands held back until after the transaction, because older servers reject them.
+    deferred: Vec<(u16, Vec<u8>)>,
+    /// Nesting depth of transactions.
+    depth: u32,
+    /// Offset of the outermost `MULTI`, and the number of commands after it.
+    multi: Option<(usize, usize)>,
+}
+
+#[derive(Debug)]
+enum StreamSwitch {
+    /// Starts a new stream with this name.
+    Begin(String),
+    End,
+}
+
+impl ReplicationBuffer {
+    /// Creates an empty buffer that continues `stream`.
+    pub(crate) fn for_stream(stream: Option<&ReplicationStream>, version: u32) -> ReplicationBuffer {
+        let selected = stream.and_then(|stream| stream.db);
+        let selects_before_multi = version < PLAIN_REPLICATION_COMMANDS;
+        ReplicationBuffer { is_enabled: stream.is_some(), selected, selects_before_multi, ..ReplicationBuffer::default() }
+    }
+
+    /// Returns whether writes must be propagated.
+    #[inline]
+    pub(crate) fn is_enabled(&self) -> bool {
+        self.is_enabled
+    }
+
+    /// Starts a new stream (`Some`) or stops it (`None`), effective from the next entry.
+    pub(crate) fn switch(&mut self, name: Option<String>) {
+        self.pending_switch = Some(name.map_or(StreamSwitch::End, StreamSwitch::Begin));
+    }
+
+    /// Updates `stream` at the end of an entry: applies a pending switch, or advances the offset.
+    pub(crate) fn advance(&mut self, stream: &mut Option<ReplicationStream>, (term, seed): (u64, u64)) {
+        match self.pending_switch.take() {
+            Some(StreamSwitch::Begin(name)) => *stream = Some(ReplicationStream::new(name, term, seed)),
+            Some(StreamSwitch::End) => *stream = None,
+            None => {
+                if let Some(stream) = stream {
+                    stream.end += self.bytes.len() as u64;
+                    stream.db = self.selected;
+                }
+            }
+        }
+    }
+
+    /// Takes the encoded commands.
+    pub fn take(&mut self) -> Vec<u8> {
+        core::mem::take(&mut self.bytes)
+    }
+
+    /// Appends a command for database `db`.
+    pub(crate) fn propagate(&mut self, db: u16, args: &[&[u8]]) {
+        self.begin_command(db);
+        encode_command(&mut self.bytes, args.iter().copied());
+    }
+
+    /// Appends a request unchanged.
+    pub(crate) fn propagate_verbatim(&mut self, db: u16, args: &Args<'_>) {
+        self.begin_command(db);
+        match args.encoded() {
+            Some(request) => self.bytes.extend_from_slice(request),
+            None => encode_command(&mut self.bytes, args.from(0)),
+        }
+    }
+
+    fn begin_command(&mut self, db: u16) {
+        if self.selects_before_multi {
+            self.select(db);
+        }
+        if self.depth > 0 {
+            let (_, commands) = self.multi.get_or_insert_with(|| {
+                let begun = (self.bytes.len(), 0);
+                self.bytes.extend_from_slice(MULTI);
+                begun
+            });
+            *commands += 1;
+        }
+        self.select(db);
+    }
+
+    /// Appends a command that is independent of the selected database.
+    pub(crate) fn propagate_global<'a>(&mut self, args: impl ExactSizeIterator<Item = &'a [u8]>) {
+        encode_command(&mut self.bytes, args);
+    }
+
+    /// Queues a command until after the current transaction.
+    pub(crate) fn propagate_deferred<'a>(&mut self, db: u16, args: impl ExactSizeIterator<Item = &'a [u8]>) {
+        let mut command = Vec::new();
+        encode_command(&mut command, args);
+        self.deferred.push((db, command));
+    }
+
+    /// Appends `HPEXPIREAT` commands for hash fields.
+    pub(crate) fn expire_fields(&mut self, db: u16, key: &[u8], ttls: &[(Vec<u8>, u64)]) {
+        for run in ttls.chunk_by(|(_, one), (_, other)| one == other) {
+            let (mut at_ms, mut count) = (itoa::Buffer::new(), itoa::Buffer::new());
+            let mut args: Vec<&[u8]> = Vec::with_capacity(5 + run.len());
+            args.extend([&b"HPEXPIREAT"[..], key, at_ms.format(run[0].1).as_bytes()]);
+            args.extend([&b"FIELDS"[..], count.format(run.len()).as_bytes()]);
+            args.extend(run.iter().map(|(field, _)| field.as_slice()));
+            self.select(db);
+            encode_command(&mut self.bytes, args.into_iter());
+        }
+    }
+
+    /// Appends `HPERSIST` for a hash field.
+    pub(crate) fn persist_field(&mut self, db: u16, key: &[u8], field: &[u8]) {
+        self.select(db);
+        let args: [&[u8]; 5] = [b"HPERSIST", key, b"FIELDS", b"1", field];
+        encode_command(&mut self.bytes, args.into_iter());
+    }
+
+    fn select(&mut self, db: u16) {
+        if self.selected.replace(db) != Some(db) {
+            let mut number = itoa::Buffer::new();
+            let args = [&b"SELECT"[..], number.format(db).as_bytes()];
+            encode_command(&mut self.bytes, args.into_iter());
+        }
+    }
+
+    /// Starts a transaction, which may be nested.
+    pub(crate) fn begin_transaction(&mut self) {
+        self.depth += 1;
+    }
+
+    pub(crate) fn is_in_transaction(&self) -> bool {
+        self.depth > 0
+    }
+
+    /// Ends a transaction and returns whether it was the outermost. A single command is not wrapped
+    /// in `MULTI`.
+    pub(crate) fn end_transaction(&mut self) -> bool {
+        self.depth -= 1;
+        if self.depth > 0 {
+            return false;
+        }
+        match self.multi.take() {
+            None => {}
+            Some((at, 1)) => drop(self.bytes.drain(at..at + MULTI.len())),
+            Some(_) => self.bytes.extend_from_slice(EXEC),
+        }
+        true
+    }
+
+    /// Appends the deferred commands.
+    #[inline]
+    pub(crate) fn flush_deferred(&mut self) {
+        if !self.deferred.is_empty() {
+            self.append_deferred();
+        }
+    }
+
+    fn append_deferred(&mut self) {
+        for (db, command) in core::mem::take(&mut self.deferred) {
+            self.select(db);
+            self.bytes.extend_from_slice(&command);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use alloc::string::String;
+
+    use super::*;
+
+    fn push_line(buffer: &mut ReplicationBuffer, db: u16, line: &str) {
+        buffer.propagate(db, &line.split(' ').map(str::as_bytes).collect::<Vec<_>>());
+    }
+
+    /// Renders the buffer without bulk length lines.
+    fn render(buffer: &mut ReplicationBuffer) -> String {
+        let text = String::from_utf8(buffer.take()).expect("test commands are UTF-8");
+        let args: Vec<&str> = text.lines().filter(|line| !line.starts_with('$')).collect();
+        args.join(" ")
+    }
+
+    #[test]
+    fn select_is_not_repeated() {
+        let mut buffer = ReplicationBuffer::default();
+        push_line(&mut buffer, 0, "DEL a");
+        push_line(&mut buffer, 0, "DEL b");
+        push_line(&mut buffer, 3, "DEL a");
+        assert_eq!(render(&mut buffer), "*2 SELECT 0 *2 DEL a *2 DEL b *2 SELECT 3 *2 DEL a");
+        assert_eq!(buffer.selected, Some(3));
+    }
+
+    #[test]
+    fn select_follows_multi_since_revision_7() {
+        for (version, expected) in [
+            (PLAIN_REPLICATION_COMMANDS - 1, "*2 SELECT 2 *1 MULTI *2 DEL a *2 DEL b *1 EXEC"),
+            (PLAIN_REPLICATION_COMMANDS, "*1 MULTI *2 SELECT 2 *2 DEL a *2 DEL b *1 EXEC"),
+        ] {
+            let mut buffer = ReplicationBuffer::for_stream(None, version);
+            buffer.begin_transaction();
+            push_line(&mut buffer, 2, "DEL a");
+            push_line(&mut buffer, 2, "DEL b");
+            buffer.end_transaction();
+            assert_eq!(render(&mut buffer), expected);
+        }
+    }
+
+    #[test]
+    fn single_command_is_not_wrapped_in_multi() {
+        let mut buffer = ReplicationBuffer { selected: Some(0), ..ReplicationBuffer::default() };
+        buffer.begin_transaction();
+        assert!(buffer.end_transaction());
+        buffer.begin_transaction();
+        push_line(&mut buffer, 0, "DEL a");
+        buffer.begin_transaction();
+        assert!(!buffer.end_transaction());
+        assert!(buffer.end_transaction());
+        assert_eq!(render(&mut buffer), "*2 DEL a");
+        buffer.begin_transaction();
+        push_line(&mut buffer, 0, "DEL a");
+        buffer.propagate_deferred(0, [&b"NEWS"[..]].into_iter());
+        push_line(&mut buffer, 0, "DEL b");
+        buffer.end_transaction();
+        buffer.flush_deferred();
+        assert_eq!(render(&mut buffer), "*1 MULTI *2 DEL a *2 DEL b *1 EXEC *1 NEWS");
+    }
+}

@@ -1,0 +1,108 @@
+//! Selects how each command is propagated.
+//!
+//! A command that is not listed here is propagated as the full values of the keys it modified. That
+//! suits commands that write a whole key anyway.
+
+use super::{elements, key_moves, streams, values};
+use crate::command::{Args, Command};
+use crate::commands::options::is;
+use crate::context::WriteCx;
+use crate::spec::Group;
+
+/// Propagates a command's effect, given its arguments and its encoded reply.
+type Rewrite = fn(&mut WriteCx<'_>, &Args<'_>, &[u8]);
+
+/// How a command that changed data is propagated to Redis replicas.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Strategy {
+    /// As the full values of the modified keys.
+    Values,
+    /// Unchanged, after deleting any of its keys that have expired.
+    Verbatim,
+    /// Unchanged. Its effect does not depend on the previous values of its keys.
+    BlindWrite,
+    /// Unchanged, but after the enclosing transaction, because older servers reject it.
+    Deferred,
+    /// As other commands, produced by this function.
+    Rewritten(Rewrite),
+    /// As the commands that the script calls, in one transaction.
+    ScriptEffects,
+    /// As the complete set of function libraries.
+    Functions,
+    /// Not propagated, because it affects only the shard's own state.
+    Skip,
+}
+
+impl Strategy {
+    pub(super) fn of(command: &Command, args: &Args<'_>) -> Strategy {
+        match command.spec.group {
+            Group::Stream => of_stream(command.spec.name),
+            Group::Scripting | Group::Server => of_shard(command.spec.name, args),
+            _ => of_data(command.spec.name, args),
+        }
+    }
+
+    /// Returns whether expired keys must be deleted on the Redis replica before the command.
+    pub(super) fn needs_expired_deleted(self) -> bool {
+        matches!(self, Strategy::Verbatim | Strategy::Deferred | Strategy::Rewritten(_))
+    }
+}
+
+fn of_data(name: &str, args: &Args<'_>) -> Strategy {
+    match name {
+        _ if is(args.get(0), "bless") => Strategy::Deferred,
+        "set" if args.len() == 3 => Strategy::BlindWrite,
+        "del" | "unlink" | "flushall" | "flushdb" | "mset" => Strategy::BlindWrite,
+        "incr" | "incrby" | "decr" | "decrby" | "append" | "setbit" | "setnx" | "setrange"
+        | "bitfield" | "msetnx" | "pfadd" | "hset" | "hdel" | "hincrby" | "hmset" | "hsetnx"
+        | "lpush" | "rpush" | "lpop" | "rpop" | "lpushx" | "rpushx" | "linsert" | "lrem"
+        | "lset" | "ltrim" | "lmove" | "rpoplpush" | "sadd" | "srem" | "smove" | "zadd"
+        | "zrem" | "zincrby" | "zpopmax" | "zpopmin" | "zremrangebylex" | "zremrangebyrank"
+        | "geoadd" => Strategy::Verbatim,
+        "rename" | "renamenx" => Strategy::Rewritten(key_moves::rename),
+        "move" => Strategy::Rewritten(key_moves::move_key),
+        "copy" => Strategy::Rewritten(key_moves::copy),
+        "swapdb" => Strategy::Rewritten(key_moves::swapdb),
+        "zremrangebyscore" => Strategy::Rewritten(elements::zremrangebyscore),
+        "expire" | "expireat" | "pexpire" | "pexpireat" | "persist" | "getex" => {
+            Strategy::Rewritten(values::key_expiry)
+        }
+        "blpop" | "brpop" | "bzpopmax" | "bzpopmin" => Strategy::Rewritten(elements::blocking_pop),
+        "lmpop" | "zmpop" | "blmpop" | "bzmpop" => Strategy::Rewritten(elements::multi_pop),
+        "blmove" | "brpoplpush" => Strategy::Rewritten(elements::blocking_move),
+        "lmovem" | "blmovem" => Strategy::Rewritten(elements::lmovem),
+        "spop" => Strategy::Rewritten(elements::spop),
+        "hincrbyfloat" => Strategy::Rewritten(elements::hincrbyfloat),
+        "hsetex" | "hgetex" | "hgetdel" | "hexpire" | "hexpireat" | "hpexpire" | "hpexpireat"
+        | "hpersist" => Strategy::Rewritten(elements::fields),
+        "saddex" | "sexpire" | "sexpireat" | "spexpire" | "spexpireat" | "spersist" => {
+            Strategy::Rewritten(elements::members)
+        }
+        _ => Strategy::Values,
+    }
+}
+
+fn of_stream(name: &str) -> Strategy {
+    match name {
+        "xadd" => Strategy::Rewritten(streams::xadd),
+        "xtrim" => Strategy::Rewritten(streams::xtrim),
+        "xreadgroup" | "xclaim" | "xautoclaim" => Strategy::Rewritten(streams::delivered),
+        "xdelex" | "xackdel" => Strategy::Rewritten(streams::removed),
+        // Subcommands of XGROUP.
+        "create" | "setid" => Strategy::Rewritten(streams::xgroup_position),
+        "createconsumer" | "delconsumer" | "destroy" | "xack" | "xdel" | "xsetid" => Strategy::Verbatim,
+        // Added in Redis 8.6 and 8.8.
+        "xcfgset" | "xidmprecord" | "xnack" => Strategy::Deferred,
+        _ => Strategy::Values,
+    }
+}
+
+fn of_shard(name: &str, args: &Args<'_>) -> Strategy {
+    match name {
+        "eval" | "evalsha" | "fcall" => Strategy::ScriptEffects,
+        "quoris.functions" => Strategy::Functions,
+        _ if is(args.get(0), "function") => Strategy::Functions,
+        _ if is(args.get(0), "script") || name.starts_with("quoris.") => Strategy::Skip,
+        _ => of_data(name, args),
+    }
+}

@@ -1,0 +1,281 @@
+//! Splits a large value into chunks that can be decoded one at a time.
+//!
+//! ```text
+//! string       total length │ chunk length │ bytes
+//! list         number of nodes │ nodes as in a file
+//! set          1 if all are integers, else 0 │ [earliest expiration] │ member count │ members
+//! hash         [earliest expiration] │ field count │ fields and values
+//! sorted set   member count │ members and scores, in descending order
+//! stream       see `stream/chunks.rs`
+//! ```
+//!
+//! A value is the concatenation of its chunks. Every prefix is itself a valid value, so a snapshot
+//! can contain a partly loaded one.
+
+use alloc::borrow::Cow;
+use alloc::boxed::Box;
+use alloc::vec::Vec;
+
+use super::input::Input;
+use super::load::require_non_empty;
+use super::output::Output;
+use super::stream::StreamChunkCursor;
+use super::{RdbError, hash, kind, list, set, sorted_set, stream, timed_set, type_of};
+use crate::keyspace::{Entry, ValueBuilder, StringRef, StringValue, Value, ValueRef};
+use crate::types::{Encoding, Hash, List, Set, SortedSet, Stream};
+
+/// A chunk ends after this many elements or bytes, but has at least one element.
+const ELEMENTS: usize = 256;
+const BYTES: usize = 1 << 15;
+const STRING_BYTES: usize = 1 << 17;
+
+/// Returns whether a value is too large to encode in one step and supports chunking.
+pub(crate) fn needs_chunks(value: ValueRef<'_>) -> bool {
+    super::is_big(value)
+        && match value {
+            ValueRef::String(_) | ValueRef::Stream(_) => true,
+            ValueRef::List(list) => list.encoding() == Encoding::Quicklist,
+            ValueRef::Set(set) => set.encoding() != Encoding::Listpack,
+            ValueRef::SortedSet(set) => !set.is_compact(),
+            ValueRef::Hash(hash) => !hash.is_compact(),
+        }
+}
+
+/// Progress of encoding a value in chunks.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct ChunkWriter {
+    /// Number of elements or bytes written.
+    from: usize,
+    stream: StreamChunkCursor,
+}
+
+impl ChunkWriter {
+    /// Whether nothing has been written yet.
+    pub(crate) fn is_first(&self) -> bool {
+        self.from == 0 && matches!(self.stream, StreamChunkCursor::Start)
+    }
+
+    /// Appends the next chunk. The value must satisfy [`needs_chunks`] and must not change between
+    /// calls. Returns the number of elements written and whether this was the last chunk.
+    pub(crate) fn write(&mut self, entry: &Entry, out: &mut Vec<u8>) -> (usize, bool) {
+        save_head(entry, out);
+        let (out, from) = (&mut Output::new(out, None), self.from);
+        let (end, len) = match entry.value() {
+            ValueRef::String(StringRef::Integer(_)) => unreachable!("integers are never chunked"),
+            ValueRef::String(StringRef::Bytes(bytes)) => {
+                let end = bytes.len().min(from + STRING_BYTES);
+                out.length(bytes.len() as u64);
+                out.plain(&bytes[from..end]);
+                self.from = if end < bytes.len() { end } else { 0 };
+                return (1, end == bytes.len());
+            }
+            ValueRef::List(list) => {
+                let (_, nodes) = list::count_nodes(list, from, BYTES);
+                out.length(nodes);
+                (list::save_nodes(list, from, BYTES, out), list.len())
+            }
+            ValueRef::Set(set) => write_elements(set.len(), from, out, |indexes, out| {
+                if set.is_timed() {
+                    timed_set::save_members(set, indexes, out);
+                } else {
+                    indexes.for_each(|at| out.element(set.member(at)));
+                }
+            }),
+            ValueRef::Hash(hash) => write_elements(hash.len(), from, out, |indexes, out| {
+                hash::save_records(hash, indexes, out);
+            }),
+            ValueRef::SortedSet(set) => write_elements(set.len(), from, out, |indexes, out| {
+                let len = set.len();
+                set.descend(len - indexes.end, len - indexes.start, |member, score| {
+                    out.string(member);
+                    out.bytes.extend_from_slice(&score.to_le_bytes());
+                });
+            }),
+            ValueRef::Stream(stream) => {
+                let count = stream::save_chunk(stream, &mut self.stream, BYTES, out);
+                return (count, matches!(self.stream, StreamChunkCursor::Start));
+            }
+        };
+        self.from = if end < len { end } else { 0 };
+        (end - from, end >= len)
+    }
+}
+
+type IndexRange = core::ops::Range<usize>;
+
+/// Appends a chunk's element count and elements. Returns the end index of the chunk and the total
+/// length.
+fn write_elements(
+    len: usize,
+    from: usize,
+    out: &mut Output<'_>,
+    mut save: impl FnMut(IndexRange, &mut Output<'_>),
+) -> (usize, usize) {
+    let mut elements = Vec::new();
+    let mut next = from;
+    // In small steps, because elements may be long.
+    while next < len.min(from + ELEMENTS) && (elements.len() < BYTES || next == from) {
+        let end = len.min(next + 8);
+        save(next..end, &mut Output::new(&mut elements, None));
+        next = end;
+    }
+    out.length((next - from) as u64);
+    out.bytes.extend_from_slice(&elements);
+    (next, len)
+}
+
+/// Appends the chunk header that precedes the element count.
+fn save_head(entry: &Entry, out: &mut Vec<u8>) {
+    match entry.value() {
+        ValueRef::Set(set) => {
+            out.push(u8::from(set.encoding() == Encoding::Intset));
+            if set.is_timed() {
+                out.extend_from_slice(&set.earliest_ms().unwrap_or(0).to_le_bytes());
+            }
+        }
+        ValueRef::Hash(hash) => hash::save_earliest(hash, &mut Output::new(out, None)),
+        _ => {}
+    }
+}
+
+/// Returns the type byte of a value's chunks.
+pub(crate) fn chunk_type(entry: &Entry) -> u8 {
+    match entry.value() {
+        ValueRef::Stream(_) => kind::STREAM,
+        _ => type_of(entry),
+    }
+}
+
+/// Creates a value from its first chunk.
+///
+/// # Errors
+/// Fails if the input is not a valid chunk of type `kind`.
+pub(crate) fn load_first_chunk(
+    kind: u8,
+    string_bytes_max: usize,
+    input: &mut Input<'_>,
+    builder: &ValueBuilder,
+) -> Result<Value, RdbError> {
+    match kind {
+        kind::STRING => {
+            let len = usize::try_from(input.length()?).unwrap_or(usize::MAX);
+            let bytes = input.string()?;
+            // The declared length is only a capacity hint.
+            let mut string = Vec::with_capacity(len.min(string_bytes_max).max(bytes.len()));
+            string.extend_from_slice(&bytes);
+            Ok(Value::String(StringValue::Bytes(string)))
+        }
+        kind::LIST => {
+            let mut list = builder.list(Encoding::Quicklist);
+            load_list(&mut list, input)?;
+            let len = list.len();
+            Ok(Value::List(Box::new(require_non_empty(list, len)?)))
+        }
+        kind::SET | kind::SET_TTL => {
+            let is_of_integers = input.clone().byte()? == 1;
+            let encoding = if is_of_integers { Encoding::Intset } else { Encoding::Hashtable };
+            let mut set = builder.set(encoding);
+            load_set(kind, &mut set, input, builder)?;
+            let len = set.len();
+            Ok(Value::Set(Box::new(require_non_empty(set, len)?)))
+        }
+        kind::HASH | kind::HASH_TTL => {
+            let mut hash = builder.hash(Encoding::Hashtable);
+            load_hash(kind, &mut hash, input)?;
+            let len = hash.len();
+            Ok(Value::Hash(Box::new(require_non_empty(hash, len)?)))
+        }
+        kind::SORTED_SET => {
+            let mut set = SortedSet::default();
+            load_sorted_set(&mut set, input, builder)?;
+            let len = set.len();
+            Ok(Value::SortedSet(Box::new(require_non_empty(set, len)?)))
+        }
+        kind::STREAM => {
+            let mut stream = Stream::default();
+            stream::load_chunk(&mut stream, input)?;
+            Ok(Value::Stream(Box::new(stream)))
+        }
+        unknown => Err(RdbError::UnknownType(unknown)),
+    }
+}
+
+/// Appends a later chunk to a partly loaded collection. For strings, use [`load_string_chunk`].
+///
+/// # Errors
+/// Fails if the input is not a valid chunk or does not match the value's type and encoding.
+pub(crate) fn load_next_chunk(
+    kind: u8,
+    entry: &mut Entry,
+    input: &mut Input<'_>,
+    builder: &ValueBuilder,
+) -> Result<(), RdbError> {
+    const OTHER: RdbError = RdbError::Corrupt("chunk order");
+    match kind {
+        kind::LIST => {
+            let list = entry.collection_mut::<List>().ok_or(OTHER)?;
+            if list.encoding() != Encoding::Quicklist {
+                return Err(OTHER);
+            }
+            load_list(list, input)
+        }
+        kind::SET | kind::SET_TTL => {
+            load_set(kind, entry.collection_mut::<Set>().ok_or(OTHER)?, input, builder)
+        }
+        kind::HASH | kind::HASH_TTL => {
+            let hash = entry.collection_mut::<Hash>().ok_or(OTHER)?;
+            if hash.is_compact() { Err(OTHER) } else { load_hash(kind, hash, input) }
+        }
+        kind::SORTED_SET => {
+            load_sorted_set(entry.collection_mut::<SortedSet>().ok_or(OTHER)?, input, builder)
+        }
+        kind::STREAM => stream::load_chunk(entry.collection_mut::<Stream>().ok_or(OTHER)?, input),
+        unknown => Err(RdbError::UnknownType(unknown)),
+    }
+}
+
+/// Returns the bytes in a later chunk of a string.
+///
+/// # Errors
+/// Fails if the input is not a valid string chunk.
+pub(crate) fn load_string_chunk<'a>(input: &mut Input<'a>) -> Result<Cow<'a, [u8]>, RdbError> {
+    input.length()?;
+    input.string()
+}
+
+fn load_list(list: &mut List, input: &mut Input<'_>) -> Result<(), RdbError> {
+    (0..input.count()?).try_for_each(|_| list::load_node(list, input))
+}
+
+fn load_set(
+    kind: u8,
+    set: &mut Set,
+    input: &mut Input<'_>,
+    builder: &ValueBuilder,
+) -> Result<(), RdbError> {
+    if (input.byte()? == 1) != (set.encoding() == Encoding::Intset)
+        || set.encoding() == Encoding::Listpack
+    {
+        return Err(RdbError::Corrupt("set of integers"));
+    }
+    if kind == kind::SET_TTL {
+        return timed_set::load_members(set, input, builder);
+    }
+    set::load_plain_members(set, input, builder)
+}
+
+fn load_hash(kind: u8, hash: &mut Hash, input: &mut Input<'_>) -> Result<(), RdbError> {
+    let timed = kind == kind::HASH_TTL;
+    let earliest_ms = if timed { u64::from_le_bytes(input.array()?) } else { 0 };
+    let count = input.count()?;
+    hash::load_fields(kind, earliest_ms, count, hash, input)
+}
+
+fn load_sorted_set(
+    set: &mut SortedSet,
+    input: &mut Input<'_>,
+    builder: &ValueBuilder,
+) -> Result<(), RdbError> {
+    let count = input.count()?;
+    sorted_set::load_members(kind::SORTED_SET, count, set, input, builder)
+}

@@ -1,0 +1,261 @@
+//! Encodes a large value incrementally.
+//!
+//! The output is byte-identical to that of [`save_value`](super::save_value), except that large
+//! strings are not compressed. Encoding can pause after any element. The value must not change in
+//! between, so a concurrent write keeps a pre-image; see `keyspace::saving`.
+
+use alloc::vec::Vec;
+
+use super::output::{Dialect, Output, SaveOptions};
+use super::save::{save_as, type_in};
+use super::{hash, kind, list, set, stream, timed_set};
+use crate::keyspace::{Entry, StringRef, ValueRef};
+use crate::types::stream::{Stream, StreamId};
+use crate::types::{Encoding, List};
+
+/// Values with at most this many allocations are encoded in one step.
+const ALLOCATIONS_MAX: usize = 16;
+/// Bytes of a string copied per step.
+const STRING_BYTES: usize = 1 << 18;
+/// A step ends after this many elements or bytes.
+const ELEMENTS: usize = 1000;
+const BYTES: usize = 1 << 16;
+
+/// Returns whether a value is large enough to need incremental encoding.
+pub(crate) fn is_big(value: ValueRef<'_>) -> bool {
+    match value {
+        ValueRef::String(StringRef::Integer(_)) => false,
+        ValueRef::String(StringRef::Bytes(bytes)) => bytes.len() > STRING_BYTES,
+        ValueRef::List(list) => list.allocation_count() > ALLOCATIONS_MAX || list.byte_len() > STRING_BYTES,
+        ValueRef::Set(set) => set.allocation_count() > ALLOCATIONS_MAX,
+        ValueRef::SortedSet(set) => set.allocation_count() > 10 * ALLOCATIONS_MAX,
+        ValueRef::Hash(hash) => hash.allocation_count() > ALLOCATIONS_MAX,
+        ValueRef::Stream(stream) => stream.allocation_count() > ALLOCATIONS_MAX,
+    }
+}
+
+/// Progress of encoding one value incrementally.
+#[derive(Debug, Default)]
+pub(crate) struct IncrementalWriter {
+    stage: Stage,
+}
+
+#[derive(Debug, Default)]
+enum Stage {
+    #[default]
+    Start,
+    /// Copying a string, from this offset.
+    Bytes(usize),
+    /// Counting a list's nodes.
+    Counting(Nodes),
+    /// Writing a list's nodes, from this element.
+    Nodes(usize),
+    /// Writing a collection, from this element.
+    Elements(usize),
+    /// Writing a stream, after the node with this ID or from the start.
+    Stream(Option<StreamId>),
+}
+
+/// Progress of counting a list's nodes. The count precedes the nodes in the format.
+#[derive(Debug, Default)]
+struct Nodes {
+    next: usize,
+    count: u64,
+}
+
+impl IncrementalWriter {
+    /// Appends the next part of an entry's value. Returns true when the value is complete.
+    pub(crate) fn write(&mut self, entry: &Entry, out: &mut Vec<u8>) -> bool {
+        self.write_with(entry, SaveOptions::default(), out)
+    }
+
+    /// Like [`IncrementalWriter::write`], with explicit options.
+    pub(crate) fn write_with(
+        &mut self,
+        entry: &Entry,
+        options: SaveOptions<'_>,
+        out: &mut Vec<u8>,
+    ) -> bool {
+        let out = &mut Output::with_options(out, options);
+        let stage = core::mem::take(&mut self.stage);
+        let next = match (entry.value(), stage) {
+            (ValueRef::String(StringRef::Bytes(bytes)), stage) => write_string(bytes, &stage, out),
+            (ValueRef::List(list), stage) if list.encoding() == Encoding::Quicklist => {
+                write_list(list, stage, out)
+            }
+            (ValueRef::Stream(stream), stage) => {
+                write_stream(stream, type_in(out.dialect, entry), &stage, out)
+            }
+            (value, Stage::Elements(from)) => write_elements(value, from, out),
+            (value, _) => begin_elements(value, entry, out),
+        };
+        self.stage = next.unwrap_or_default();
+        matches!(self.stage, Stage::Start)
+    }
+}
+
+fn write_string(bytes: &[u8], stage: &Stage, out: &mut Output<'_>) -> Option<Stage> {
+    let from = if let Stage::Bytes(from) = stage {
+        *from
+    } else {
+        out.length(bytes.len() as u64);
+        0
+    };
+    let end = (from + STRING_BYTES).min(bytes.len());
+    out.bytes.extend_from_slice(&bytes[from..end]);
+    (end < bytes.len()).then_some(Stage::Bytes(end))
+}
+
+fn write_list(list: &List, stage: Stage, out: &mut Output<'_>) -> Option<Stage> {
+    let from = match stage {
+        Stage::Nodes(from) => from,
+        Stage::Counting(nodes) if nodes.next >= list.len() => {
+            out.length(nodes.count);
+            0
+        }
+        Stage::Counting(nodes) => {
+            let (next, passed) = list::count_nodes(list, nodes.next, 8 * BYTES);
+            return Some(Stage::Counting(Nodes { next, count: nodes.count + passed }));
+        }
+        _ => return Some(Stage::Counting(Nodes::default())),
+    };
+    let next = list::save_nodes(list, from, BYTES, out);
+    (next < list.len()).then_some(Stage::Nodes(next))
+}
+
+/// Writes the header of a table-encoded collection. Any other value is small and is written whole.
+fn begin_elements(value: ValueRef<'_>, entry: &Entry, out: &mut Output<'_>) -> Option<Stage> {
+    match (value, type_in(out.dialect, entry)) {
+        (ValueRef::Set(set), kind::SET) => set::save_len(set, out),
+        (ValueRef::Set(set), kind::SET_TTL) => timed_set::save_head(set, out),
+        (ValueRef::SortedSet(set), kind::SORTED_SET) => out.length(set.len() as u64),
+        (ValueRef::Hash(hash), kind::HASH | kind::HASH_TTL) => {
+            hash::save_earliest(hash, out);
+            out.length(hash.len() as u64);
+        }
+        (_, kind) => {
+            save_as(kind, entry, out);
+            return None;
+        }
+    }
+    Some(Stage::Elements(0))
+}
+
+fn write_elements(value: ValueRef<'_>, from: usize, out: &mut Output<'_>) -> Option<Stage> {
+    let full = out.bytes.len() + BYTES;
+    let (mut next, len) = (from, len_of(value));
+    // In small steps, because elements may be long.
+    while next < len.min(from + ELEMENTS) && out.bytes.len() < full {
+        let end = len.min(next + 32);
+        match value {
+            ValueRef::Set(set) if set.is_timed() && out.dialect == Dialect::Newest => {
+                timed_set::save_members(set, next..end, out);
+            }
+            ValueRef::Set(set) => (next..end).for_each(|at| out.element(set.member(at))),
+            ValueRef::Hash(hash) => hash::save_records(hash, next..end, out),
+            // Descending order, as in `save_value`.
+            ValueRef::SortedSet(set) => set.descend(len - end, len - next, |member, score| {
+                out.string(member);
+                out.bytes.extend_from_slice(&score.to_le_bytes());
+            }),
+            _ => unreachable!("other types have stages of their own"),
+        }
+        next = end;
+    }
+    (next < len).then_some(Stage::Elements(next))
+}
+
+fn len_of(value: ValueRef<'_>) -> usize {
+    match value {
+        ValueRef::Set(set) => set.len(),
+        ValueRef::SortedSet(set) => set.len(),
+        ValueRef::Hash(hash) => hash.len(),
+        _ => 0,
+    }
+}
+
+fn write_stream(
+    stream: &Stream,
+    version: u8,
+    stage: &Stage,
+    out: &mut Output<'_>,
+) -> Option<Stage> {
+    let Stage::Stream(mut last) = *stage else {
+        out.length(stream.node_count() as u64);
+        return Some(Stage::Stream(None));
+    };
+    let full = out.bytes.len() + BYTES;
+    for (master, node) in stream.nodes_after(last) {
+        if out.bytes.len() >= full {
+            return Some(Stage::Stream(last));
+        }
+        stream::save_node(master, node, out);
+        last = Some(master);
+    }
+    stream::save_metadata(stream, version, out);
+    None
+}
+
+#[cfg(test)]
+mod tests {
+    use alloc::boxed::Box;
+    use alloc::format;
+
+    use super::*;
+    use crate::keyspace::{Content, KeyHasher, ValueBuilder, Value};
+    use crate::rdb::save_value;
+    use crate::settings::Settings;
+    use crate::types::stream::StreamLimits;
+    use crate::types::{Element, End};
+
+    /// Checks that incremental and one-step encoding produce the same bytes.
+    fn compare(value: Value) {
+        let entry = Entry::new(b"key", Content::Owned(value), None);
+        assert!(is_big(entry.value()), "the test value must be large");
+        let (mut whole, mut pieces, mut steps) = (Vec::new(), Vec::new(), 1);
+        save_value(&entry, &mut whole);
+        let mut writer = IncrementalWriter::default();
+        while !writer.write(&entry, &mut pieces) {
+            steps += 1;
+        }
+        assert!(steps > 2, "a large value takes several steps");
+        assert!(whole == pieces, "{:?}", entry.value().kind());
+    }
+
+    #[test]
+    fn incremental_output_matches_one_step_output() {
+        let builder = ValueBuilder::new(&KeyHasher::new([7; 16]));
+        let text = |n: usize| format!("element-{n}-{}", "x".repeat(n % 97)).into_bytes();
+        compare(Value::String(crate::keyspace::StringValue::Bytes(alloc::vec![b'x'; 1 << 20])));
+        let mut list = builder.list(Encoding::Quicklist);
+        let mut set = builder.set(Encoding::Hashtable);
+        let mut aging = builder.set(Encoding::Hashtable);
+        let mut plain = builder.hash(Encoding::Hashtable);
+        let mut timed = builder.hash(Encoding::Hashtable);
+        let mut sorted = crate::types::SortedSet::default();
+        for n in 0..20_000 {
+            list.push(End::Back, &text(n));
+            builder.add(&mut set, Element::of(&text(n)));
+            builder.set_field(&mut plain, &text(n), &text(n + 1), None);
+            let deadline = (n % 3 == 0).then_some(5_000_000 + n as u64);
+            builder.set_field(&mut timed, &text(n), &text(n + 1), deadline);
+            builder.add(&mut aging, Element::of(&text(n)));
+            builder.set_member_expiry(&mut aging, &text(n), deadline);
+            builder.insert_scored(&mut sorted, false, &text(n), (n % 100) as f64);
+        }
+        compare(Value::List(Box::new(list)));
+        compare(Value::Set(Box::new(set)));
+        compare(Value::Set(Box::new(aging)));
+        compare(Value::Hash(Box::new(plain)));
+        compare(Value::Hash(Box::new(timed)));
+        compare(Value::SortedSet(Box::new(sorted)));
+        let (mut stream, limits) = (Stream::default(), StreamLimits::new(&Settings::default()));
+        for n in 1..20_000 {
+            let id = StreamId { ms: n, seq: 0 };
+            let value = text(n as usize);
+            let pairs = [(Element::of(b"field"), Element::of(&value))];
+            stream.push(id, pairs.into_iter(), value.len() as u64 + 5, limits);
+        }
+        compare(Value::Stream(Box::new(stream)));
+    }
+}

@@ -1,0 +1,127 @@
+//! Deterministic versions of the connection and node commands that scripts may call.
+
+use alloc::vec::Vec;
+
+use quoris_resp::Writer;
+
+use super::rules::rejections::ARITY;
+use crate::command::Args;
+use crate::error::{
+    DB_OUT_OF_RANGE, MUST_BE_POSITIVE, NOT_INTEGER, OUT_OF_RANGE, Result, TIMEOUT_NEGATIVE,
+    TIMEOUT_NOT_INTEGER,
+};
+use crate::keyspace::Entry;
+use crate::rdb::save_value;
+
+/// Approximate overhead of an entry in addition to its key and value.
+const ENTRY_BYTES: usize = 24;
+
+/// A command that is emulated for scripts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum EmulatedCommand {
+    Echo,
+    Ping,
+    Publish {
+        sharded: bool,
+    },
+    Select,
+    Time,
+    Wait,
+    WaitAof,
+    /// `MEMORY USAGE` in a log entry, where all replicas must return the same value.
+    MemoryUsage,
+    /// `READONLY`, `READWRITE` and `ASKING`. They do nothing, because a script's commands are not
+    /// redirected.
+    Route,
+}
+
+impl EmulatedCommand {
+    /// Identifies an emulated command and checks its arity.
+    pub(super) fn find(args: &Args<'_>) -> Result<Option<EmulatedCommand>> {
+        const ALL: [(&str, EmulatedCommand, core::ops::RangeInclusive<usize>); 11] = [
+            ("echo", EmulatedCommand::Echo, 2..=2),
+            ("ping", EmulatedCommand::Ping, 1..=2),
+            ("publish", EmulatedCommand::Publish { sharded: false }, 3..=3),
+            ("spublish", EmulatedCommand::Publish { sharded: true }, 3..=3),
+            ("select", EmulatedCommand::Select, 2..=2),
+            ("time", EmulatedCommand::Time, 1..=1),
+            ("wait", EmulatedCommand::Wait, 3..=3),
+            ("waitaof", EmulatedCommand::WaitAof, 4..=4),
+            ("readonly", EmulatedCommand::Route, 1..=1),
+            ("readwrite", EmulatedCommand::Route, 1..=1),
+            ("asking", EmulatedCommand::Route, 1..=1),
+        ];
+        let found =
+            ALL.into_iter().find(|(name, ..)| args[0].eq_ignore_ascii_case(name.as_bytes()));
+        let Some((_, command, arity)) = found else { return Ok(None) };
+        if arity.contains(&args.len()) { Ok(Some(command)) } else { Err(ARITY) }
+    }
+}
+
+/// Writes the reply to `PING` or `ECHO`.
+pub(super) fn echo(args: &Args<'_>, reply: &mut Writer<'_>) {
+    match args.try_get(1) {
+        Some(word) => reply.bulk(word),
+        None => reply.simple("PONG"),
+    }
+}
+
+/// Writes the reply to `TIME`, with millisecond resolution.
+pub(super) fn time(now_ms: u64, reply: &mut Writer<'_>) {
+    reply.array(2);
+    reply.bulk_integer((now_ms / 1000) as i64);
+    reply.bulk_integer((now_ms % 1000 * 1000) as i64);
+}
+
+/// The database that `SELECT` names.
+pub(super) fn select(args: &Args<'_>, databases: u16) -> Result<u16> {
+    let number = quoris_resp::parse_i64(&args[1]).ok_or(NOT_INTEGER)?;
+    u16::try_from(number).ok().filter(|number| *number < databases).ok_or(DB_OUT_OF_RANGE)
+}
+
+/// Channel and message of a `PUBLISH`.
+pub(super) fn published(args: &Args<'_>) -> (Vec<u8>, Vec<u8>) {
+    (args[1].to_vec(), args[2].to_vec())
+}
+
+/// Whether a request is `MEMORY USAGE key`, with or without options.
+pub(super) fn is_memory_usage(args: &Args<'_>) -> bool {
+    let is = |at: usize, name: &[u8]| {
+        args.try_get(at).is_some_and(|word| word.eq_ignore_ascii_case(name))
+    };
+    is(0, b"memory") && is(1, b"usage") && args.len() > 2
+}
+
+/// Writes the reply to `MEMORY USAGE`, based on the serialized size, which is equal on all
+/// replicas.
+pub(super) fn usage(entry: Option<&Entry>, reply: &mut Writer<'_>) {
+    let Some(entry) = entry else { return reply.null() };
+    let mut bytes = Vec::new();
+    save_value(entry, &mut bytes);
+    reply.count(ENTRY_BYTES + entry.key().len() + bytes.len());
+}
+
+/// Writes the reply to `WAIT`. A script cannot block, so it is always 0.
+pub(super) fn wait(args: &Args<'_>, reply: &mut Writer<'_>) -> Result {
+    quoris_resp::parse_i64(&args[1]).ok_or(NOT_INTEGER)?;
+    check_timeout(&args[2])?;
+    reply.integer(0);
+    Ok(())
+}
+
+/// Writes the reply to `WAITAOF`. A script cannot block, so both counts are 0.
+pub(super) fn wait_aof(args: &Args<'_>, reply: &mut Writer<'_>) -> Result {
+    let number = |word: &[u8]| quoris_resp::parse_i64(word);
+    number(&args[1]).filter(|count| (0..=1).contains(count)).ok_or(OUT_OF_RANGE)?;
+    number(&args[2]).filter(|count| *count >= 0).ok_or(MUST_BE_POSITIVE)?;
+    check_timeout(&args[3])?;
+    reply.array(2);
+    reply.integer(0);
+    reply.integer(0);
+    Ok(())
+}
+
+fn check_timeout(word: &[u8]) -> Result {
+    let millis = quoris_resp::parse_i64(word).ok_or(TIMEOUT_NOT_INTEGER)?;
+    if millis < 0 { Err(TIMEOUT_NEGATIVE) } else { Ok(()) }
+}

@@ -1,0 +1,212 @@
+//! Converts an RDB file into the commands that recreate its contents.
+
+use alloc::vec::Vec;
+
+use quoris_resp::encode_command;
+
+use super::{SLOTS, Skipped};
+use crate::keyspace::{KeyHasher, ValueBuilder};
+use crate::rdb::{Format, Input, RdbError, Record, crc64, load_value, append_footer};
+use crate::slot::Slot;
+use crate::slots::{SlotSet, SlotState, SlotStates};
+
+/// Incrementally converts an RDB file from any server into commands: `SELECT` when the database
+/// changes, `RESTORE` (and `BLESS`) per key, and `FUNCTION LOAD` per library. The commands are
+/// idempotent.
+#[derive(Debug)]
+pub struct RdbToCommands {
+    /// Buffered bytes of an incomplete record.
+    rest: Vec<u8>,
+    /// Buffer length at which parsing is retried.
+    retry_at: usize,
+    format: Option<Format>,
+    builder: ValueBuilder,
+    /// Slots that were still being imported when the file was written. They are skipped, because
+    /// the source shard's file has them.
+    staged: SlotSet,
+    position: u64,
+    /// CRC-64 of the bytes before `position`.
+    checksum: u64,
+    /// The last record was read, and the checksum is next.
+    has_ended: bool,
+    is_complete: bool,
+    skipped: Skipped,
+    stream_db: u16,
+    /// Requests that the last record produced in addition to its first one.
+    extra_requests: usize,
+    /// The most bytes that decompression may produce in one call.
+    expansion_max: usize,
+}
+
+impl Default for RdbToCommands {
+    fn default() -> Self {
+        // Values are only validated, so the hash seed is irrelevant.
+        let builder = ValueBuilder::new(&KeyHasher::new([0; 16]));
+        let (rest, retry_at, position, staged) = (Vec::new(), 0, 0, SlotSet::default());
+        RdbToCommands {
+            rest,
+            retry_at,
+            format: None,
+            builder,
+            staged,
+            position,
+            checksum: 0,
+            has_ended: false,
+            is_complete: false,
+            skipped: Skipped::default(),
+            stream_db: 0,
+            extra_requests: 0,
+            expansion_max: usize::MAX,
+        }
+    }
+}
+
+impl RdbToCommands {
+    /// Makes later calls fail with [`RdbError::TooLarge`] if they would decompress more than `bytes`.
+    pub fn limit_expansion(&mut self, bytes: usize) {
+        self.expansion_max = bytes;
+    }
+
+    /// Parses the next chunk, appends the completed commands to `requests` and returns their
+    /// number.
+    ///
+    /// # Errors
+    /// Fails if the data is malformed or unsupported.
+    pub fn push(&mut self, bytes: &[u8], requests: &mut Vec<u8>) -> Result<usize, RdbError> {
+        self.rest.extend_from_slice(bytes);
+        if self.rest.len() < self.retry_at {
+            return Ok(0);
+        }
+        self.unpack(requests)
+    }
+
+    /// Converts the remaining input at the end of the file.
+    ///
+    /// # Errors
+    /// Fails like [`RdbToCommands::push`], or if the file is incomplete.
+    pub fn finish(&mut self, requests: &mut Vec<u8>) -> Result<usize, RdbError> {
+        let count = self.unpack(requests)?;
+        if self.is_complete { Ok(count) } else { Err(RdbError::Truncated) }
+    }
+
+    /// Returns the byte offset of the next record, or of the one that failed.
+    pub fn position(&self) -> u64 {
+        self.position
+    }
+
+    /// The parts of the file skipped so far.
+    pub fn skipped(&self) -> &Skipped {
+        &self.skipped
+    }
+
+    /// The database that is selected where the replication stream continues after the file. A replica
+    /// relays its master's stream unchanged, so it cannot insert a `SELECT` for its own replicas.
+    pub fn stream_db(&self) -> u16 {
+        self.stream_db
+    }
+
+    fn unpack(&mut self, requests: &mut Vec<u8>) -> Result<usize, RdbError> {
+        let rest = core::mem::take(&mut self.rest);
+        let (mut read, mut count, mut expansion_left) = (0, 0, self.expansion_max);
+        while !self.is_complete {
+            let mut input = Input::new(&rest[read..]);
+            input.expansion_left = expansion_left;
+            match self.convert_record(&mut input, requests) {
+                Ok(made) => count += usize::from(made) + core::mem::take(&mut self.extra_requests),
+                Err(RdbError::Truncated) => break,
+                Err(error) => return Err(error),
+            }
+            let end = rest.len() - input.len();
+            self.position += (end - read) as u64;
+            self.checksum = crc64(self.checksum, &rest[read..end]);
+            (read, expansion_left) = (end, input.expansion_left);
+        }
+        if !self.is_complete {
+            self.rest.extend_from_slice(&rest[read..]);
+        }
+        self.retry_at = 2 * self.rest.len();
+        Ok(count)
+    }
+
+    /// Converts one record and returns whether it produced a command.
+    fn convert_record(&mut self, input: &mut Input<'_>, requests: &mut Vec<u8>) -> Result<bool, RdbError> {
+        let Some(format) = self.format else {
+            self.format = Some(Format::read(input)?);
+            return Ok(false);
+        };
+        if self.has_ended {
+            // Zero means that the writer had `rdbchecksum no`.
+            if ![0, self.checksum].contains(&u64::from_le_bytes(input.array()?)) {
+                return Err(RdbError::Checksum);
+            }
+            self.is_complete = true;
+            return Ok(false);
+        }
+        match Record::read(format, input)? {
+            Record::Database(number) => {
+                let number = itoa::Buffer::new().format(number).as_bytes().to_vec();
+                encode_command(requests, [&b"SELECT"[..], &number].into_iter());
+            }
+            Record::Function(source) => {
+                let words = [&b"FUNCTION"[..], b"LOAD", b"REPLACE", &source];
+                encode_command(requests, words.into_iter());
+            }
+            Record::Entry { head, kind, key } => {
+                let (before, mut after) = (input.clone(), input.clone());
+                let is_empty = match load_value(kind, &mut after, &self.builder) {
+                    Err(RdbError::Empty) => true,
+                    loaded => loaded.map(|_| false)?,
+                };
+                if is_empty {
+                    self.skipped.empty_key();
+                }
+                if is_empty || self.staged.contains(Slot::of_key(&key)) {
+                    *input = after;
+                    return Ok(false);
+                }
+                let value = before.up_to(&after);
+                let mut payload = Vec::with_capacity(value.len() + 11);
+                payload.push(Format::byte_of(kind));
+                payload.extend_from_slice(value);
+                append_footer(&mut payload, format.version());
+                // Zero would mean that it never expires.
+                let at_ms = head.expire_at_ms.map_or(0, |at_ms| at_ms.max(1));
+                let at_ms = itoa::Buffer::new().format(at_ms).as_bytes().to_vec();
+                let words = [&b"RESTORE"[..], &key, &at_ms, &payload, b"REPLACE", b"ABSTTL"];
+                encode_command(requests, words.into_iter());
+                if head.blessed {
+                    let words = [&b"BLESS"[..], b"SET", &key, b"NO-EVICT"];
+                    encode_command(requests, words.into_iter());
+                    self.extra_requests = 1;
+                }
+                *input = after;
+            }
+            Record::ModuleData(name) => {
+                self.skipped.module_data(name);
+                return Ok(false);
+            }
+            Record::End => {
+                (self.has_ended, self.is_complete) = (true, !format.has_checksum());
+                return Ok(false);
+            }
+            Record::Auxiliary { name, value } if *name == *SLOTS.as_bytes() => {
+                let states = core::str::from_utf8(&value).ok().and_then(SlotStates::from_text);
+                let states = states.ok_or(RdbError::Corrupt("auxiliary field"))?;
+                self.staged = states.all_in(SlotState::Staged);
+                return Ok(false);
+            }
+            Record::Auxiliary { name, value } => {
+                self.skipped.auxiliary(&name);
+                if *name == *b"repl-stream-db" {
+                    let db = quoris_resp::parse_i64(&value).and_then(|db| db.try_into().ok());
+                    self.stream_db = db.unwrap_or(0);
+                }
+                return Ok(false);
+            }
+            Record::Sizes { .. } | Record::SlotSizes { .. } => {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+}

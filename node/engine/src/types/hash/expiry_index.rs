@@ -1,0 +1,78 @@
+//! The expiration times of a table's entries, indexed by entry number and by time.
+//!
+//! The index is separate from the table, so setting the first TTL on a hash with a million fields
+//! costs no more than any later one.
+
+use alloc::collections::{BTreeMap, BTreeSet};
+
+/// Expiration times, in milliseconds since the Unix epoch, for the entries that have one.
+#[derive(Clone, Debug, Default)]
+pub(in crate::types) struct ExpiryIndex {
+    by_entry: BTreeMap<u32, u64>,
+    by_time: BTreeSet<(u64, u32)>,
+}
+
+impl ExpiryIndex {
+    /// Returns a copy for a snapshot, with each entry's time and the earliest, but no time order.
+    pub fn snapshot_copy(&self) -> Self {
+        let first = self.by_time.first().copied();
+        ExpiryIndex { by_entry: self.by_entry.clone(), by_time: first.into_iter().collect() }
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.by_entry.is_empty()
+    }
+
+    /// Returns the expiration time of entry `at`.
+    pub fn of(&self, at: usize) -> Option<u64> {
+        self.by_entry.get(&number(at)).copied()
+    }
+
+    /// Sets or clears the expiration time of entry `at`.
+    pub fn set(&mut self, at: usize, deadline_ms: Option<u64>) {
+        let at = number(at);
+        if let Some(old) = self.by_entry.remove(&at) {
+            self.by_time.remove(&(old, at));
+        }
+        if let Some(new) = deadline_ms {
+            self.by_entry.insert(at, new);
+            self.by_time.insert((new, at));
+        }
+    }
+
+    /// Mirrors a `swap_remove` on the table.
+    pub fn swap_remove(&mut self, at: usize, last: usize) {
+        let moved = self.of(last);
+        self.set(last, None);
+        self.set(at, if at == last { None } else { moved });
+    }
+
+    pub fn earliest_ms(&self) -> Option<u64> {
+        self.by_time.first().map(|(deadline, _)| *deadline)
+    }
+
+    /// Returns the entry with the earliest expiration time, if it has expired.
+    pub fn first_expired(&self, now_ms: u64) -> Option<usize> {
+        self.by_time.first().filter(|(at, _)| *at <= now_ms).map(|(_, at)| *at as usize)
+    }
+
+    /// Counts the expired entries, up to `limit`.
+    pub fn expired(&self, now_ms: u64, limit: usize) -> usize {
+        self.by_time.range(..=(now_ms, u32::MAX)).take(limit).count()
+    }
+
+    /// Estimates the number of allocations. A node of either tree holds eight entries on average.
+    pub fn allocation_count(&self) -> usize {
+        self.by_entry.len() / 4
+    }
+
+    /// Estimates the heap memory used, assuming that tree nodes are three quarters full.
+    pub fn heap_bytes(&self) -> usize {
+        const ENTRY: usize = size_of::<(u32, u64)>() + size_of::<(u64, u32)>();
+        self.by_entry.len() * ENTRY * 4 / 3
+    }
+}
+
+fn number(at: usize) -> u32 {
+    u32::try_from(at).expect("a table has fewer than 4 billion entries")
+}

@@ -1,0 +1,174 @@
+//! The order in which pending entries are claimed: released entries first, then by oldest delivery
+//! time.
+//!
+//! Sorting a large pending entries list on every claim would be slow. A group therefore builds this
+//! index on first use and maintains it afterwards; other groups pay one word. The index is derived
+//! state, so snapshots and clones omit it.
+
+use alloc::boxed::Box;
+use alloc::collections::BTreeSet;
+use alloc::vec::Vec;
+
+use super::{Group, Stream, StreamId};
+
+/// The sort key of a pending entry.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum ClaimKey {
+    /// Released, at this position in release order.
+    Released(u64),
+    /// Delivered at this time, in milliseconds since the Unix epoch.
+    Delivered(i64),
+}
+
+/// The pending entries in claim order, if the index has been built.
+#[derive(Debug, Default)]
+#[allow(clippy::box_collection, reason = "an absent set takes one word instead of three")]
+pub(super) struct ClaimOrder(Option<Box<BTreeSet<(ClaimKey, StreamId)>>>);
+
+impl Clone for ClaimOrder {
+    fn clone(&self) -> Self {
+        ClaimOrder::default()
+    }
+}
+
+impl FromIterator<(ClaimKey, StreamId)> for ClaimOrder {
+    fn from_iter<I: IntoIterator<Item = (ClaimKey, StreamId)>>(all: I) -> Self {
+        ClaimOrder(Some(Box::new(all.into_iter().collect())))
+    }
+}
+
+impl ClaimOrder {
+    #[inline]
+    pub fn is_built(&self) -> bool {
+        self.0.is_some()
+    }
+
+    pub fn insert(&mut self, key: ClaimKey, id: StreamId) {
+        if let Some(all) = &mut self.0 {
+            all.insert((key, id));
+        }
+    }
+
+    pub fn remove(&mut self, key: ClaimKey, id: StreamId) {
+        if let Some(all) = &mut self.0 {
+            all.remove(&(key, id));
+        }
+    }
+
+    pub fn len(&self) -> usize {
+        self.0.as_ref().map_or(0, |all| all.len())
+    }
+
+    /// Iterates over the entries last delivered at or before `latest_ms`.
+    fn until(&self, latest_ms: i64) -> impl Iterator<Item = (ClaimKey, StreamId)> {
+        // Released entries count as delivered at time 0.
+        let first = if latest_ms < 0 { ClaimKey::Delivered(i64::MIN) } else { ClaimKey::Released(0) };
+        let all = self.0.iter().flat_map(move |all| all.range((first, StreamId::MIN)..));
+        all.copied().take_while(move |(key, _)| *key <= ClaimKey::Delivered(latest_ms))
+    }
+}
+
+impl Stream {
+    /// Returns up to `limit` pending entries last delivered at or before `latest_ms`, in claim
+    /// order. Entries deleted from the stream are skipped and dropped from the index.
+    pub fn claimable(&mut self, group: &[u8], latest_ms: i64, limit: usize) -> Vec<StreamId> {
+        let Some(mut order) = self.group_mut(group).map(Group::take_claim_order) else {
+            return Vec::new();
+        };
+        let (mut found, mut deleted) = (Vec::new(), Vec::new());
+        for (key, id) in order.until(latest_ms) {
+            if found.len() == limit {
+                break;
+            }
+            if self.contains(id) {
+                found.push(id);
+            } else if id <= self.last_id {
+                deleted.push((key, id));
+            }
+        }
+        deleted.into_iter().for_each(|(key, id)| order.remove(key, id));
+        self.group_mut(group).expect("the group exists").set_claim_order(order);
+        found
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::super::StreamLimits;
+    use super::*;
+    use crate::settings::Settings;
+    use crate::types::packed::Element;
+
+    const CONSUMERS: [&[u8]; 3] = [b"a", b"b", b"c"];
+
+    fn id(ms: u64) -> StreamId {
+        StreamId::new(ms, 0)
+    }
+
+    fn filled(entries: u64) -> Stream {
+        let mut stream = Stream::default();
+        let pair = (Element::of(b"f"), Element::of(b"v"));
+        for ms in 1..=entries {
+            let limits = StreamLimits::new(&Settings::default());
+            stream.push(id(ms), [pair].into_iter(), 2, limits);
+        }
+        stream.add_group(b"g", Group::new(StreamId::MIN, None));
+        stream
+    }
+
+    fn group(stream: &mut Stream) -> &mut Group {
+        stream.group_mut(b"g").expect("it was added")
+    }
+
+    #[test]
+    fn released_entries_come_first_and_deleted_ones_are_skipped() {
+        let mut stream = filled(5);
+        group(&mut stream).add_consumer(b"a", 0);
+        for (ms, at_ms) in [(1, 30), (2, 10), (3, 20), (4, 20), (5, 40)] {
+            group(&mut stream).deliver(id(ms), b"a", at_ms, 1);
+        }
+        assert_eq!(stream.claimable(b"g", 30, 9), [id(2), id(3), id(4), id(1)]);
+        group(&mut stream).release(id(5), 1);
+        group(&mut stream).release(id(3), 1);
+        assert_eq!(stream.claimable(b"g", 10, 9), [id(5), id(3), id(2)]);
+        assert!(stream.claimable(b"g", -1, 9).is_empty());
+        assert!(stream.remove(id(5)) && stream.remove(id(2)));
+        assert_eq!(stream.claimable(b"g", 10, 1), [id(3)]);
+        let order = &group(&mut stream).take_claim_order();
+        assert_eq!(order.len(), 4, "a deleted entry is dropped from the index once seen");
+        assert!(stream.claimable(b"none", 10, 1).is_empty());
+    }
+
+    proptest! {
+        /// A clone has no index and rebuilds it, which gives the reference order.
+        #[test]
+        fn maintained_order_matches_rebuilt_order(
+            steps in prop::collection::vec((0..9, 1..12_u64, 0..3_usize, 0..50_i64), 1..80)
+        ) {
+            let mut stream = filled(10);
+            for (step, ms, consumer, at_ms) in steps {
+                let (id, name) = (id(ms), CONSUMERS[consumer]);
+                group(&mut stream).add_consumer(name, 0);
+                match step {
+                    0..3 => group(&mut stream).deliver(id, name, at_ms, 1),
+                    3 => group(&mut stream).release(id, 1),
+                    4 => _ = group(&mut stream).acknowledge(id),
+                    5 => _ = group(&mut stream).remove_consumer(name),
+                    6 => _ = stream.remove(id),
+                    7 if stream.is_empty() => stream.set_last_id(id),
+                    _ => {
+                        let group = group(&mut stream);
+                        let owned = group.consumer(name).and_then(|it| it.pending().first());
+                        if let Some(id) = owned.copied() {
+                            group.deliver_again(id, at_ms);
+                        }
+                    }
+                }
+                let expected = stream.clone().claimable(b"g", at_ms, 4);
+                prop_assert_eq!(stream.claimable(b"g", at_ms, 4), expected);
+            }
+        }
+    }
+}

@@ -1,0 +1,169 @@
+//! Tests the replication stream sent to Redis replicas. Random requests run only on the engine, the
+//! real server replays the stream, and both must end up with the same data.
+//!
+//! The engine's clock is set years ahead so that the real server never expires a key by itself. It
+//! advances with each request.
+
+use std::collections::BTreeSet;
+
+use quoris_engine::spec::{Flags, Group};
+use quoris_engine::{Rng, Run};
+use quoris_resp::{Limits, Parsed, RequestParser, Span};
+
+use super::grammar::Request;
+use super::pair::{Pair, Profile};
+use super::sequence::{Failure, format_requests};
+use super::state;
+use crate::support::generate;
+use crate::support::payload::with_footer;
+use crate::support::reply::Reply;
+use crate::support::server::Product;
+
+const YEARS_MS: u64 = 10 * 365 * 24 * 3600 * 1000;
+
+/// Number of requests between full state comparisons.
+const STATE_EVERY: usize = 20;
+
+/// Propagated commands that only some servers support.
+const NEWER_COMMANDS: [&str; 4] = ["hpexpireat", "hpersist", "xcfgset", "xidmprecord"];
+
+/// Propagated commands that may fail on any server: `BLESS` is newer than all of them, and
+/// `XIDMPRECORD` depends on earlier commands.
+const MAY_FAIL: [&str; 3] = ["bless clear", "bless set", "xidmprecord"];
+
+/// Skipped because its effect is lost when a whole stream is propagated.
+const SKIPPED: &str = "xnack";
+
+/// Runs `requests` on an empty engine and replays the replication stream on the real server. Adds
+/// the names of commands that propagated anything to `seen`.
+pub fn run(
+    pair: &mut Pair,
+    profile: Profile,
+    requests: &[Request],
+    seen: &mut BTreeSet<String>,
+) -> Result<(), Failure> {
+    pair.reset(profile);
+    pair.session.now_ms += YEARS_MS;
+    pair.ours(&vec![b"quoris.feed".to_vec(), b"oracle".to_vec()]);
+    for (at, request) in requests.iter().enumerate() {
+        let sent = at + 1;
+        let failed = |text| Failure { sent, text };
+        // Derive the time step from the request so that it is unchanged when the sequence is
+        // shrunk.
+        let sum =
+            request.iter().flatten().fold(0_u64, |sum, byte| sum * 31 % 65_521 + u64::from(*byte));
+        pair.session.now_ms += if sum.is_multiple_of(4) { sum % 3000 } else { 1 };
+        if name_of(request) == SKIPPED {
+            continue;
+        }
+        pair.ours(request);
+        if !pair.session.propagated.is_empty() {
+            seen.insert(name_of(request));
+        }
+        replay(pair).map_err(failed)?;
+        if sent % STATE_EVERY == 0 || sent == requests.len() {
+            compare(pair).map_err(failed)?;
+        }
+    }
+    Ok(())
+}
+
+/// Purges expired data and then compares both sides.
+fn compare(pair: &mut Pair) -> Result<(), String> {
+    let selected = pair.session.db;
+    for db in state::DATABASES {
+        pair.select(db);
+        let all = pair.theirs(&vec![b"KEYS".to_vec(), b"*".to_vec()]);
+        let Reply::Array(keys) = all else { panic!("KEYS answers an array") };
+        let stream = select_stream_db(pair);
+        pair.theirs(&stream);
+        for key in keys {
+            let Reply::Bulk(key) = key else { panic!("a key is a string") };
+            pair.ours(&vec![b"quoris.expire".to_vec(), key]);
+            replay(pair)?;
+        }
+    }
+    let stream = select_stream_db(pair);
+    let outcome = state::compare_values(pair);
+    pair.session.db = selected;
+    pair.theirs(&stream);
+    outcome
+}
+
+/// Returns a `SELECT` for the replication stream's current database.
+fn select_stream_db(pair: &Pair) -> Request {
+    let db = pair.session.engine.replication_stream().and_then(|feed| feed.db).unwrap_or(0);
+    vec![b"SELECT".to_vec(), db.to_string().into_bytes()]
+}
+
+fn replay(pair: &mut Pair) -> Result<(), String> {
+    let stream = std::mem::take(&mut pair.session.propagated);
+    let limits = Limits { bulk_bytes_max: u32::MAX, ..Limits::default() };
+    let (mut at, mut spans, mut words) = (0, Vec::new(), Vec::new());
+    while at < stream.len() {
+        spans.clear();
+        let parsed = RequestParser::default().next(&stream[at..], &limits, &mut spans, &mut words);
+        let Ok(Parsed::Command { consumed }) = parsed else { panic!("invalid replication stream: {parsed:?}") };
+        let word = |span: &Span| stream[at + span.start as usize..][..span.len as usize].to_vec();
+        let request: Request = spans.iter().map(word).collect();
+        at += consumed;
+        let reply = pair.theirs(&request);
+        let name = name_of(&request);
+        // An entry may have been trimmed before its `XIDMPRECORD` is propagated.
+        let may_fail = MAY_FAIL.contains(&name.as_str())
+            || pair.product != Product::Redis8 && NEWER_COMMANDS.contains(&name.as_str());
+        if !may_fail && has_error(&reply) {
+            let request = format_requests(&[request]);
+            return Err(format!("the replica failed to replay {request}{}", reply.render()));
+        }
+    }
+    Ok(())
+}
+
+fn has_error(reply: &Reply) -> bool {
+    match reply {
+        Reply::Error(_) => true,
+        Reply::Array(replies) => replies.iter().any(has_error),
+        _ => false,
+    }
+}
+
+fn name_of(request: &Request) -> String {
+    let word = |at: usize| {
+        let word = request.get(at).map(Vec::as_slice).unwrap_or_default();
+        String::from_utf8_lossy(word).to_ascii_lowercase()
+    };
+    let name = word(0);
+    if ["bless", "xgroup"].contains(&&*name) { format!("{name} {}", word(1)) } else { name }
+}
+
+/// Generates requests for all data write commands from their specs. Also returns the command names.
+pub fn requests_for_all(
+    pair: &Pair,
+    count: usize,
+    rng: &mut Rng,
+) -> (Vec<Request>, BTreeSet<String>) {
+    let mut all = generate::commands(&pair.session.engine);
+    all.retain(|(_, command)| {
+        let is_data_command = !matches!(command.spec.group, Group::Scripting | Group::Server);
+        let is_internal = command.spec.flags.has(Flags::INTERNAL);
+        let is_propagated = !is_internal && command.spec.name != SKIPPED;
+        matches!(command.run, Run::Write(_)) && is_data_command && is_propagated
+    });
+    let mut requests = Vec::new();
+    for _ in 0..count {
+        let (container, command) = all[rng.below(all.len())];
+        let words = generate::request(command, container, rng);
+        let mut request: Request = words.into_iter().map(String::into_bytes).collect();
+        if request[0] == b"restore" && request.len() > 3 {
+            // Random bytes are never a valid payload, so use one for the string "x".
+            request[3] = with_footer(vec![0, 1, b'x'], 9);
+        }
+        requests.push(request);
+    }
+    let name = |(container, command): &(Option<&str>, &quoris_engine::Command)| {
+        let container = container.map(|name| format!("{name} ")).unwrap_or_default();
+        format!("{container}{}", command.spec.name)
+    };
+    (requests, all.iter().map(name).collect())
+}

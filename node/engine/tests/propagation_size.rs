@@ -1,0 +1,121 @@
+//! The replication stream for a change to a large collection is proportional to the change, not to
+//! the collection, so that propagation cannot stall the node.
+
+mod support;
+
+use quoris_engine::{Engine, Rng, Run};
+use support::generate::{commands, request};
+use support::session::Session;
+
+/// Number of elements per collection.
+const ELEMENTS: usize = 600;
+/// Number of requests per command.
+const REQUESTS: usize = 12;
+/// Bytes that any command may propagate, in addition to a multiple of its request and reply size.
+const BYTES: usize = 4096;
+
+/// Commands that are exempt because they write whole keys or remove entries one by one.
+const EXEMPT: [&str; 22] = [
+    "bitop",
+    "georadius",
+    "georadiusbymember",
+    "geosearchstore",
+    "getset",
+    "pfmerge",
+    "quoris.import",
+    "quoris.setting",
+    "restore",
+    "restore-asking",
+    "sdiffstore",
+    "set",
+    "sinterstore",
+    "sort",
+    "sunionstore",
+    "xadd",
+    "xtrim",
+    "zdiffstore",
+    "zinterstore",
+    "zrangestore",
+    "zunionstore",
+    "load",
+];
+
+fn run(session: &mut Session, line: &str) -> usize {
+    let words: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
+    let reply = session.call(&words).render();
+    assert!(!reply.starts_with("(error)"), "{line}: {reply}");
+    std::mem::take(&mut session.propagated).len()
+}
+
+/// Returns a session with a large collection of each type at the keys that generated requests use.
+fn populated_session() -> Session {
+    let mut session = Session::new(7);
+    for n in 0..ELEMENTS {
+        for line in [
+            format!("RPUSH a element-of-a-list-{n}"),
+            format!("HSET b field-of-a-hash-{n} {n}"),
+            format!("SADD c member-of-a-set-{n}"),
+            format!("ZADD {{t}}d {n} member-of-a-sorted-set-{n}"),
+            format!("XADD {{t}}e 1-{} field value-in-a-stream-{n}", n + 1),
+            format!("SETBIT f {} 1", n * 100),
+            format!("HSET g field-that-expires-{n} {n}"),
+        ] {
+            run(&mut session, &line);
+        }
+    }
+    for line in [
+        "XGROUP CREATE {t}e g 0",
+        "XGROUP CREATE {t}e h 0",
+        "XREADGROUP GROUP g x COUNT 500 STREAMS {t}e >",
+        "XREADGROUP GROUP h x COUNT 500 STREAMS {t}e >",
+        "HPEXPIRE g 1000 FIELDS 1 field-that-expires-0",
+        "quoris.feed f",
+    ] {
+        run(&mut session, line);
+    }
+    session
+}
+
+#[test]
+fn propagation_is_proportional_to_the_change() {
+    let snapshot = populated_session().engine.snapshot();
+    let mut session = populated_session();
+    let mut rng = Rng::new(1);
+    for (container, command) in commands(&session.engine) {
+        if !matches!(command.run, Run::Write(_)) || EXEMPT.contains(&command.spec.name) {
+            continue;
+        }
+        for _ in 0..REQUESTS {
+            let words = request(command, container, &mut rng);
+            let bytes: Vec<&[u8]> = words.iter().map(String::as_bytes).collect();
+            let reply = session.call(&bytes).render();
+            let propagated = std::mem::take(&mut session.propagated);
+            let allowed = BYTES + 4 * (words.concat().len() + reply.len());
+            assert!(propagated.len() <= allowed, "{words:?} propagates {} bytes", propagated.len());
+            if !propagated.is_empty() {
+                session.engine = Engine::restore(&snapshot).expect("a valid snapshot");
+            }
+        }
+    }
+}
+
+#[test]
+fn expiry_and_trimming_propagate_only_removed_elements() {
+    let mut session = populated_session();
+    session.now_ms += 2000;
+    for line in [
+        "quoris.expire g",
+        "XADD {t}e MAXLEN 599 DELREF 2-1 field value",
+        "XTRIM {t}e MAXLEN 590 DELREF",
+        "XACK {t}e g 1-20 1-21",
+        "XACK {t}e h 1-20 1-21",
+        "XADD {t}e MAXLEN 1 ACKED 2-2 field value",
+        "XTRIM {t}e MAXLEN 1 ACKED",
+        "MOVE {t}e 1",
+        "COPY a {t}e",
+        "RENAME b c",
+    ] {
+        let propagated = run(&mut session, line);
+        assert!(propagated < 1000, "{line} propagates {propagated} bytes");
+    }
+}

@@ -1,0 +1,338 @@
+//! Applies a committed batch that this node proposed.
+//!
+//! Its commands write their replies directly to the output buffers of the sessions that sent them,
+//! which is why this loop is here and not in [`quoris_shard`].
+
+use std::rc::Rc;
+
+use quoris_engine::effects::Effects;
+use quoris_engine::scripting::ReadOnlyReason;
+use quoris_engine::spec::Flags;
+use quoris_engine::{PREFETCH_BATCH, EntryApplier, Engine, ReadParams, Stamp, PrefetchTarget};
+use quoris_resp::{Protocol, Writer};
+use tokio::time::Instant;
+
+use crate::blocking::{Waiter, is_null_reply, may_block};
+use crate::dispatch::{OUTPUT_PAUSE_BYTES, apply_reply_mode};
+use crate::gateway::Gateway;
+use crate::observe::ExecutedCommand;
+use crate::scripts::ReadOnlyVariant;
+use crate::session::{CloseState, Session};
+use crate::command_timer::CommandTimer;
+use crate::tracking::Writers;
+use crate::transactions::run_node;
+use crate::batch::{Batch, Item, ItemKind};
+
+/// Runs a batch that this node proposed, and appends the replies to its sessions' outputs.
+pub(crate) fn run(gateway: &Rc<Gateway>, stamp: Stamp, batch: &Batch) -> (Effects, Writers) {
+    let now = Instant::now();
+    let (now_ms, timer) = (gateway.shard.ms_at(now), CommandTimer::new(gateway, now));
+    let mut runner = BatchRunner { gateway, batch, now_ms, timer, exec: None, internal: 0 };
+    let mut engine = gateway.shard.engine.borrow_mut();
+    let mut applying = engine.begin(stamp, gateway.shard.interests.get());
+    let (mut first, mut writers) = (0, Writers::new());
+    for range in &batch.client_ranges {
+        let mut output = gateway.take_output(&range.session);
+        let end = range.end as usize;
+        for at in first..end {
+            if at.is_multiple_of(PREFETCH_BATCH) {
+                let items = &batch.items[at..batch.items.len().min(at + PREFETCH_BATCH)];
+                prefetch(gateway, applying.engine(), batch, items);
+            }
+            let (item, reply_start) = (&batch.items[at], output.len());
+            runner.run_internal(&mut applying, at);
+            if gateway.tracking.is_on() {
+                gateway.tracking.begin_item(applying.effect_count());
+            }
+            if matches!(item.kind, ItemKind::Exec(_)) {
+                applying.begin_atomic();
+            }
+            let detached = match runner.detached_kind(item) {
+                None => runner.run(&mut applying, item, &range.session, &mut output),
+                detached => detached,
+            };
+            if let Some(detached) = detached {
+                // Release the engine, because the command may borrow it.
+                let suspended = applying.suspend();
+                drop(engine);
+                runner.run_detached(detached, item, &range.session, &mut output);
+                engine = gateway.shard.engine.borrow_mut();
+                applying = engine.resume(suspended);
+            }
+            let was_exec = runner.exec.is_some() || matches!(item.kind, ItemKind::Exec(_));
+            runner.finish_reply(item, &range.session, &mut output, reply_start);
+            if was_exec && runner.exec.is_none() {
+                applying.end_atomic();
+            }
+            if output.len() > OUTPUT_PAUSE_BYTES {
+                gateway.check_output(&range.session, &mut output);
+            }
+        }
+        if output.len() > OUTPUT_PAUSE_BYTES {
+            gateway.shard.note_allocation(output.len());
+        }
+        gateway.restore_output(&range.session, output);
+        first = end;
+        if gateway.tracking.is_on() {
+            writers.push((applying.effect_count(), range.session.id));
+        }
+    }
+    runner.timer.flush();
+    if let Some(received) = batch.received {
+        let latency = runner.timer.last_read().saturating_duration_since(received);
+        gateway.stats.record_commit(batch.items.len() as u64, latency);
+    }
+    gateway.tracking.end_items();
+    (applying.finish(), writers)
+}
+
+/// Prefetches the memory that up to sixteen items will access.
+fn prefetch(gateway: &Gateway, engine: &Engine, batch: &Batch, items: &[Item]) {
+    if items.len() < 2 {
+        return;
+    }
+    let mut upcoming = [None; PREFETCH_BATCH];
+    for (item, upcoming) in items.iter().zip(&mut upcoming) {
+        let group = gateway.registry.entry(item.number).command.spec.group;
+        *upcoming = PrefetchTarget::new(item.db, group, &batch.args(item));
+    }
+    engine.prefetch(&upcoming);
+}
+
+/// State for running the items of one batch.
+struct BatchRunner<'a> {
+    gateway: &'a Rc<Gateway>,
+    batch: &'a Batch,
+    now_ms: u64,
+    timer: CommandTimer<'a>,
+    /// The transaction in progress, if any.
+    exec: Option<ExecProgress<'a>>,
+    /// How many of the batch's internal commands have run.
+    internal: usize,
+}
+
+/// An item that runs while the entry is suspended and the engine is not borrowed.
+#[derive(Clone, Copy)]
+enum Detached {
+    /// A command that the node handles itself.
+    Node,
+    /// A read-only script.
+    Script(ReadOnlyReason),
+}
+
+/// Progress of a running transaction.
+struct ExecProgress<'a> {
+    /// The `EXEC` item.
+    head: &'a Item,
+    /// Offset of the `EXEC` reply in the output buffer.
+    reply_start: usize,
+    /// Number of queued commands that have not run yet.
+    remaining: u32,
+}
+
+impl<'a> BatchRunner<'a> {
+    /// Runs the internal commands that precede an item, as the other replicas do from the payload.
+    #[inline]
+    fn run_internal(&mut self, applying: &mut EntryApplier<'_>, at: usize) {
+        while let Some((_, caller)) =
+            self.batch.internal.get(self.internal).filter(|(before, _)| *before as usize == at)
+        {
+            let (command, args) =
+                (self.gateway.registry.entry(caller.number).command, self.batch.args(caller));
+            let mut discarded = Vec::new();
+            let mut reply = Writer::new(&mut discarded, Protocol::Resp2);
+            // Internal commands cannot fail, and a failure would be the same on every replica.
+            let _ = applying.run(0, command, args, &mut reply);
+            self.internal += 1;
+        }
+    }
+
+    /// Returns how to run `item` if it is known in advance to need the entry suspended.
+    #[inline]
+    fn detached_kind(&self, item: &Item) -> Option<Detached> {
+        let is_script = || self.gateway.registry.entry(item.number).as_read.is_some();
+        match item.kind {
+            ItemKind::Node => Some(Detached::Node),
+            ItemKind::Read if is_script() => Some(Detached::Script(ReadOnlyReason::Declared)),
+            _ => None,
+        }
+    }
+
+    /// Runs an item inside the entry. Returns `Some` if it turns out that it must run detached
+    /// instead.
+    #[inline]
+    fn run(
+        &mut self,
+        applying: &mut EntryApplier<'_>,
+        item: &Item,
+        session: &Rc<Session>,
+        output: &mut Vec<u8>,
+    ) -> Option<Detached> {
+        let entry = self.gateway.registry.entry(item.number);
+        let reply_start = output.len();
+        let mut reply = Writer::new(output, session.protocol.get());
+        let args = self.batch.args(item);
+        let is_retry = matches!(item.kind, ItemKind::BlockedWrite | ItemKind::BlockedRead);
+        if is_retry {
+            self.timer.before_retry();
+        }
+        let mut reply_info = None;
+        let result = match item.kind {
+            ItemKind::Write | ItemKind::BlockedWrite => {
+                self.timer.before(entry);
+                if entry.as_read.is_some() {
+                    self.gateway.monitor_script(session, entry, args, item.db);
+                    self.gateway.enter_script(session);
+                }
+                let result = applying.run(item.db, entry.command, args, &mut reply);
+                if entry.as_read.is_some() {
+                    reply_info = Some(self.gateway.exit_script());
+                    if applying.needs_node_state() {
+                        output.truncate(reply_start);
+                        return Some(Detached::Script(ReadOnlyReason::NeedsNodeState));
+                    }
+                }
+                result
+            }
+            // The connection is closing, so the reply would be discarded.
+            ItemKind::Read if session.close_state() == CloseState::Now => return None,
+            ItemKind::Read | ItemKind::BlockedRead => {
+                self.timer.before(entry);
+                let mut reply = reply.with_limit(self.gateway.shard.output_bytes_max());
+                applying.read(self.read_at(item, session), entry.command, args, &mut reply)
+            }
+            ItemKind::ReadyReply => {
+                reply.raw(&args[0]);
+                return None;
+            }
+            ItemKind::Exec(count) => {
+                reply.array(count as usize);
+                return None;
+            }
+            ItemKind::Node => unreachable!("node commands run while the entry is suspended"),
+        };
+        let time =
+            if is_retry { Some(self.timer.after_retry(entry)) } else { self.timer.after(entry) };
+        let ran = ExecutedCommand { session, entry, args, db: item.db, time };
+        if entry.has(Flags::BLOCKING) && self.exec.is_none() {
+            let found = match item.kind {
+                ItemKind::Read | ItemKind::BlockedRead => result.is_ok() && !is_null_reply(&output[reply_start..]),
+                _ => !applying.would_block(),
+            };
+            let stays_blocked = if is_retry {
+                self.after_retry(session, &ran, found)
+            } else {
+                self.after_first_attempt(applying.engine(), session, &ran, (found, result.is_err()))
+            };
+            if stays_blocked {
+                output.truncate(reply_start);
+                return None;
+            }
+        }
+        if let Some(reply_info) = reply_info {
+            self.gateway.count_script(item.number, &result, reply_info);
+        } else if let Err(error) = result {
+            self.gateway.stats.record_failed(item.number);
+            self.gateway.count_error(&error);
+        }
+        if session.tracks_reads.get() && item.kind == ItemKind::Write {
+            self.gateway.track_script_reads(session, applying.script_reads());
+        }
+        if !is_retry {
+            self.gateway.after_command(&ran);
+        }
+        None
+    }
+
+    /// Returns the context of a read. Reads inside a transaction use the entry's timestamp.
+    fn read_at(&self, item: &Item, session: &Session) -> ReadParams {
+        let entry = self.gateway.registry.entry(item.number);
+        let now_ms = if self.exec.is_some() { 0 } else { self.now_ms };
+        self.gateway.read_at(session, entry, item.db, now_ms)
+    }
+
+    /// Handles the result of a retry for a blocked client. Returns `true` if it stays blocked.
+    fn after_retry(&self, session: &Rc<Session>, ran: &ExecutedCommand<'_>, found: bool) -> bool {
+        if found {
+            self.gateway.after_blocked_command(ran);
+            self.gateway.resume_blocked_client(session);
+        } else {
+            self.gateway.on_attempt_failed(session);
+        }
+        !found
+    }
+
+    /// Handles the first attempt of a blocking command. Returns `true` if the client blocks, in
+    /// which case the reply must be discarded.
+    fn after_first_attempt(
+        &self,
+        engine: &Engine,
+        session: &Rc<Session>,
+        ran: &ExecutedCommand<'_>,
+        (found, failed): (bool, bool),
+    ) -> bool {
+        let (entry, args, db) = (ran.entry, ran.args, ran.db);
+        let wants_to_block = !found && !failed && may_block(entry, &args);
+        let blocks = wants_to_block && session.close_state() == CloseState::Open;
+        let early_end = self.gateway.finish_first_attempt(session);
+        if blocks {
+            // The slow log check happens when the client is served.
+            self.gateway.after_command(&ExecutedCommand { time: None, ..*ran });
+            let now = (engine, Instant::now(), self.gateway.expiry_ms(self.now_ms));
+            self.gateway.block_client(session, Waiter::new(entry, &args, db, now), early_end);
+        }
+        blocks
+    }
+
+    /// Runs an item that requires the engine not to be borrowed.
+    fn run_detached(
+        &mut self,
+        detached: Detached,
+        item: &Item,
+        session: &Rc<Session>,
+        output: &mut Vec<u8>,
+    ) {
+        let entry = self.gateway.registry.entry(item.number);
+        let args = self.batch.args(item);
+        match detached {
+            Detached::Node => {
+                self.timer.before(entry);
+                run_node(self.gateway, session, entry, args, output);
+            }
+            Detached::Script(reason) => {
+                if reason != ReadOnlyReason::NeedsNodeState {
+                    self.timer.before(entry);
+                    self.gateway.monitor_script(session, entry, args, item.db);
+                }
+                let command = entry.as_read.expect("the command is a script");
+                let (at, as_read) = (self.read_at(item, session), ReadOnlyVariant { command, reason });
+                self.gateway.read_script(session, (entry, as_read), at, args, output);
+            }
+        }
+        let time = self.timer.after(entry);
+        self.gateway.after_command(&ExecutedCommand { session, entry, args, db: item.db, time });
+    }
+
+    /// Completes the reply that starts at `reply_start`. The `EXEC` reply ends with that of its
+    /// last command.
+    #[inline]
+    fn finish_reply(&mut self, item: &'a Item, session: &Session, output: &mut Vec<u8>, reply_start: usize) {
+        let (entry, args) = (self.gateway.registry.entry(item.number), self.batch.args(item));
+        let ran = ExecutedCommand { session, entry, args, db: item.db, time: None };
+        self.gateway.record_reply_size(output.len() - reply_start, &ran);
+        if let ItemKind::Exec(left) = item.kind {
+            self.exec = Some(ExecProgress { head: item, reply_start, remaining: left });
+            session.in_exec.set(true);
+        } else if let Some(exec) = &mut self.exec {
+            exec.remaining -= 1;
+        } else {
+            return apply_reply_mode(session, output, reply_start);
+        }
+        if let Some(exec) = self.exec.take_if(|exec| exec.remaining == 0) {
+            session.leave_exec();
+            let entry = self.gateway.registry.entry(exec.head.number);
+            self.gateway.monitor_exec(session, entry, self.batch.args(exec.head));
+            apply_reply_mode(session, output, exec.reply_start);
+        }
+    }
+}

@@ -1,0 +1,392 @@
+//! A batch: the writes of all connections in one event loop iteration, which become one log entry.
+//!
+//! ```text
+//! payload          SET a 1 | INCR b | SELECT 3 | SET c 2    the log entry
+//! pipelined_reads  GET a                                    reads that follow a write on the
+//!                                                           same connection; not replicated
+//! items            SET a 1   GET a   INCR b   SET c 2       execution order
+//! client_ranges    └ session 7 ────┘ └ session 9 ───┘       who gets the replies
+//! ```
+//!
+//! A transaction joins as a whole: one item for `EXEC`, followed by the items that it counts. In
+//! the payload, its writes are enclosed in `MULTI` and `EXEC` for readers of the log.
+//!
+//! The offsets of all arguments are kept, so the proposer does not parse the entry again to apply
+//! it.
+
+mod pending;
+
+use std::rc::Rc;
+
+use bytes::Bytes;
+use quoris_config::REQUEST_BYTES_MAX;
+use quoris_consensus::ENTRY_BYTES_MAX;
+use quoris_engine::{Args, CommandError, PreparedKey};
+use quoris_resp::{Limits, Parsed, RequestParser, Span, Writer, encode_command};
+use tokio::time::Instant;
+
+pub(crate) use self::pending::{Failure, Pending};
+use crate::observe::traces::Times;
+use crate::session::Session;
+use crate::transactions::Transaction;
+use crate::users::SCRIPT_USER_COMMAND;
+
+/// A batch of this size is proposed even while another is in flight.
+pub(crate) const LARGE_BATCH_BYTES: usize = 1 << 20;
+
+/// A batch above this size accepts no more commands. A single command may be larger.
+const BATCH_BYTES_MAX: usize = 16 << 20;
+
+// A batch that is not yet full plus the largest request still fits into an entry, and offsets into
+// it fit into 32 bits.
+const _: () = assert!(REQUEST_BYTES_MAX == ENTRY_BYTES_MAX - 2 * BATCH_BYTES_MAX);
+
+/// The kind of a batch item, which determines whether it is logged.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum ItemKind {
+    /// A write. Logged.
+    Write,
+    /// An attempt to serve a blocked client with a write; see [`crate::blocking`]. Logged.
+    BlockedWrite,
+    /// A read that follows a write on its connection.
+    Read,
+    /// An attempt to serve a blocked client with a read.
+    BlockedRead,
+    /// A node command inside a transaction.
+    Node,
+    /// A precomputed reply that must be sent after the preceding ones.
+    ReadyReply,
+    /// `EXEC`, with the number of following items that form its reply.
+    Exec(u32),
+}
+
+impl ItemKind {
+    /// Whether the item is part of the log entry's payload.
+    #[inline]
+    pub(crate) fn is_logged(self) -> bool {
+        matches!(self, ItemKind::Write | ItemKind::BlockedWrite)
+    }
+}
+
+/// A command of a batch.
+pub(crate) struct Item {
+    /// The command's registry index.
+    pub(crate) number: u16,
+    /// The selected database.
+    pub(crate) db: u16,
+    pub(crate) kind: ItemKind,
+    pub(crate) prepared: Option<PreparedKey>,
+    start: u32,
+    first_span: u32,
+    span_count: u32,
+}
+
+/// Consecutive items that belong to one session.
+pub(crate) struct ClientRange {
+    pub(crate) session: Rc<Session>,
+    /// The index after its last item.
+    pub(crate) end: u32,
+}
+
+/// A command to be added to a batch.
+pub(crate) struct Request<'a> {
+    pub(crate) args: Args<'a>,
+    /// The RESP encoding as received; `None` for an inline request.
+    pub(crate) encoded: Option<(&'a [u8], &'a [Span])>,
+    pub(crate) number: u16,
+    pub(crate) db: u16,
+    pub(crate) prepared: Option<PreparedKey>,
+}
+
+/// Writes that are proposed together, and the reads between them.
+#[derive(Default)]
+pub(crate) struct Batch {
+    payload: Vec<u8>,
+    /// The bytes of all items that are not logged.
+    pipelined_reads: Vec<u8>,
+    spans: Vec<Span>,
+    pub(crate) items: Vec<Item>,
+    pub(crate) client_ranges: Vec<ClientRange>,
+    /// Timestamps for tracing, if it is enabled.
+    pub(crate) times: Option<Times>,
+    /// The end of the event loop iteration that received its first command.
+    pub(crate) received: Option<Instant>,
+    /// The payload once it has been proposed.
+    proposed: Bytes,
+    /// The database that the payload has selected so far.
+    db: u16,
+    /// The sum of the upper estimates of what its writes allocate, in bytes.
+    pub(crate) reserved: u64,
+    /// The argument of its last `quoris.budget`.
+    pub(crate) budget: Option<u64>,
+    /// Internal commands of the payload, each with the index of the item that it precedes.
+    pub(crate) internal: Vec<(u32, Item)>,
+    /// The last command that set the script caller; empty for an unrestricted one.
+    caller: Vec<u8>,
+}
+
+impl Batch {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.items.is_empty()
+    }
+
+    #[inline]
+    pub(crate) fn is_full(&self) -> bool {
+        self.payload.len() + self.pipelined_reads.len() > BATCH_BYTES_MAX
+    }
+
+    pub(crate) fn payload_bytes(&self) -> usize {
+        self.payload.len()
+    }
+
+    /// Whether scripts currently run as a restricted user.
+    pub(crate) fn has_restricted_caller(&self) -> bool {
+        !self.caller.is_empty()
+    }
+
+    /// Sets the user for the scripts that join from here on. `caller` is the encoded internal
+    /// command with registry index `number`, or `None` for an unrestricted user.
+    pub(crate) fn set_caller(&mut self, caller: Option<&[u8]>, number: u16) {
+        if self.caller == caller.unwrap_or_default() {
+            return;
+        }
+        self.caller = caller.unwrap_or_default().to_vec();
+        self.add_internal(number, |payload| match caller {
+            Some(caller) => payload.extend_from_slice(caller),
+            None => encode_command(payload, std::iter::once(SCRIPT_USER_COMMAND)),
+        });
+    }
+
+    /// Adds an internal command with registry index `number`. Its reply is discarded.
+    pub(crate) fn add_internal(&mut self, number: u16, encode: impl FnOnce(&mut Vec<u8>)) {
+        let (start, first_span) = (self.payload.len(), self.spans.len());
+        encode(&mut self.payload);
+        self.spans.extend(spans_of(&self.payload[start..]));
+        self.push(ItemKind::Write, (number, 0), None, (start, first_span));
+        let item = self.items.pop().expect("it was just pushed");
+        self.internal.push((self.items.len() as u32, item));
+    }
+
+    pub(crate) fn push_write(&mut self, session: &Rc<Session>, request: &Request<'_>) {
+        self.add(request, ItemKind::Write);
+        self.assign_to(session);
+    }
+
+    pub(crate) fn push_blocked_write(&mut self, session: &Rc<Session>, request: &Request<'_>) {
+        self.add(request, ItemKind::BlockedWrite);
+        self.assign_to(session);
+    }
+
+    /// Adds a read for a blocked client, after the write that may serve it.
+    pub(crate) fn push_blocked_read(&mut self, session: &Rc<Session>, request: &Request<'_>) {
+        self.add(request, ItemKind::BlockedRead);
+        self.assign_to(session);
+    }
+
+    /// Adds a read that follows a write of its own connection.
+    pub(crate) fn push_read(&mut self, session: &Rc<Session>, request: &Request<'_>) {
+        self.add(request, ItemKind::Read);
+        self.assign_to(session);
+    }
+
+    /// Adds a precomputed reply that follows a write of its connection. It is sent even if the
+    /// batch fails.
+    pub(crate) fn push_reply(&mut self, session: &Rc<Session>, write: impl FnOnce(&mut Writer<'_>)) {
+        self.push_reply_item(session, write);
+        self.assign_to(session);
+    }
+
+    fn push_reply_item(&mut self, session: &Session, write: impl FnOnce(&mut Writer<'_>)) {
+        let start = self.pipelined_reads.len();
+        write(&mut Writer::new(&mut self.pipelined_reads, session.protocol.get()));
+        let len = (self.pipelined_reads.len() - start) as u32;
+        self.spans.push(Span { start: 0, len });
+        self.push(ItemKind::ReadyReply, (0, 0), None, (start, self.spans.len() - 1));
+    }
+
+    /// Adds a whole transaction. `exec` is the registry index of `EXEC`, and `name` its name as
+    /// sent. A command for which `refused` returns an error is replaced by that error reply.
+    pub(crate) fn push_transaction(
+        &mut self,
+        session: &Rc<Session>,
+        transaction: &Transaction,
+        (exec, name): (u16, &[u8]),
+        refused: impl Fn(&Request<'_>) -> Option<CommandError>,
+    ) {
+        let (start, first_span) = (self.pipelined_reads.len(), self.spans.len());
+        self.pipelined_reads.extend_from_slice(name);
+        self.spans.push(Span { start: 0, len: name.len() as u32 });
+        let head = (exec, session.db.get());
+        self.push(ItemKind::Exec(transaction.len() as u32), head, None, (start, first_span));
+        if transaction.writes() {
+            encode_command(&mut self.payload, std::iter::once(&b"MULTI"[..]));
+        }
+        for (kind, request) in transaction.requests() {
+            match refused(&request) {
+                Some(error) => self.push_reply_item(session, |reply| reply.error(error.as_str())),
+                None => self.add(&request, kind),
+            }
+        }
+        if transaction.writes() {
+            encode_command(&mut self.payload, std::iter::once(&b"EXEC"[..]));
+        }
+        self.assign_to(session);
+    }
+
+    fn add(&mut self, request: &Request<'_>, kind: ItemKind) {
+        if kind.is_logged() && request.db != self.db {
+            let number = request.db.to_string();
+            encode_command(&mut self.payload, [b"SELECT" as &[u8], number.as_bytes()].into_iter());
+            self.db = request.db;
+        }
+        let out = if kind.is_logged() { &mut self.payload } else { &mut self.pipelined_reads };
+        let (start, first_span) = (out.len(), self.spans.len());
+        if let Some((bytes, spans)) = request.encoded {
+            out.extend_from_slice(bytes);
+            self.spans.extend_from_slice(spans);
+        } else {
+            encode_command(out, request.args.from(0));
+            self.spans.extend(spans_of(&out[start..]));
+        }
+        let head = (request.number, request.db);
+        self.push(kind, head, request.prepared, (start, first_span));
+    }
+
+    fn push(
+        &mut self,
+        kind: ItemKind,
+        (number, db): (u16, u16),
+        prepared: Option<PreparedKey>,
+        (start, first_span): (usize, usize),
+    ) {
+        self.items.push(Item {
+            number,
+            db,
+            kind,
+            prepared,
+            start: start as u32,
+            first_span: first_span as u32,
+            span_count: (self.spans.len() - first_span) as u32,
+        });
+    }
+
+    /// Assigns the items added since the last call to `session`.
+    fn assign_to(&mut self, session: &Rc<Session>) {
+        let end = self.items.len() as u32;
+        match self.client_ranges.last_mut() {
+            Some(range) if range.session.id == session.id => range.end = end,
+            _ => self.client_ranges.push(ClientRange { session: Rc::clone(session), end }),
+        }
+    }
+
+    /// Closes the batch and returns its payload, to be proposed.
+    pub(crate) fn close(&mut self) -> Bytes {
+        assert!(self.payload.len() <= ENTRY_BYTES_MAX, "requests are bounded when they are read");
+        self.proposed = Bytes::from(std::mem::take(&mut self.payload));
+        self.proposed.clone()
+    }
+
+    /// Returns an item's arguments. For a precomputed reply, the only argument is the reply.
+    #[inline]
+    pub(crate) fn args<'a>(&'a self, item: &Item) -> Args<'a> {
+        let bytes: &[u8] = match item.kind {
+            ItemKind::Write | ItemKind::BlockedWrite if self.payload.is_empty() => &self.proposed,
+            ItemKind::Write | ItemKind::BlockedWrite => &self.payload,
+            _ => &self.pipelined_reads,
+        };
+        let spans = &self.spans[item.first_span as usize..][..item.span_count as usize];
+        Args::new(&bytes[item.start as usize..], spans).with_prepared_key(item.prepared)
+    }
+
+    /// Empties the batch, keeping its memory unless that has become large.
+    pub(crate) fn recycle(mut self) -> Batch {
+        if self.spans.capacity() > LARGE_BATCH_BYTES / size_of::<Span>() || self.pipelined_reads.capacity() > LARGE_BATCH_BYTES {
+            return Batch::default();
+        }
+        self.pipelined_reads.clear();
+        self.spans.clear();
+        self.items.clear();
+        self.client_ranges.clear();
+        self.internal.clear();
+        self.caller.clear();
+        (self.reserved, self.budget) = (0, None);
+        self.proposed = Bytes::new();
+        self.times = None;
+        self.received = None;
+        self.db = 0;
+        self
+    }
+}
+
+/// Returns the argument offsets of an encoded command.
+pub(crate) fn spans_of(encoded: &[u8]) -> Vec<Span> {
+    let (mut spans, mut words) = (Vec::new(), Vec::new());
+    let limits = Limits { bulk_bytes_max: u32::MAX, ..Limits::default() };
+    let parsed = RequestParser::default().next(encoded, &limits, &mut spans, &mut words);
+    assert!(matches!(parsed, Ok(Parsed::Command { .. })), "an encoded command can be parsed");
+    spans
+}
+
+#[cfg(test)]
+pub(crate) mod tests {
+    use super::*;
+
+    pub(super) fn session(id: u64) -> Rc<Session> {
+        let address = ([127, 0, 0, 1], 1).into();
+        let (socket, _) = tokio::io::duplex(1);
+        Rc::new(Session::new(id, Box::new(socket), address, address, 0))
+    }
+
+    pub(super) fn join(
+        batch: &mut Batch,
+        session: &Rc<Session>,
+        db: u16,
+        line: &str,
+        writes: bool,
+    ) {
+        let (mut spans, mut words) = (Vec::new(), Vec::new());
+        quoris_resp::split_words(line.as_bytes(), &mut spans, &mut words).expect("words");
+        let args = Args::new(&words, &spans);
+        let request = Request { args, encoded: None, number: 0, db, prepared: None };
+        if writes {
+            batch.push_write(session, &request);
+        } else {
+            batch.push_read(session, &request);
+        }
+    }
+
+    pub(super) fn mixed() -> Batch {
+        let (one, other) = (session(1), session(2));
+        let mut batch = Batch::default();
+        join(&mut batch, &one, 0, "SET a 1", true);
+        join(&mut batch, &one, 0, "GET a", false);
+        join(&mut batch, &other, 3, "INCR b", true);
+        join(&mut batch, &other, 0, "INCR c", true);
+        batch
+    }
+
+    #[test]
+    fn payload_selects_databases_and_omits_reads() {
+        let mut batch = mixed();
+        let payload = batch.close();
+        let expected = "*3\r\n$3\r\nSET\r\n$1\r\na\r\n$1\r\n1\r\n\
+             *2\r\n$6\r\nSELECT\r\n$1\r\n3\r\n*2\r\n$4\r\nINCR\r\n$1\r\nb\r\n\
+             *2\r\n$6\r\nSELECT\r\n$1\r\n0\r\n*2\r\n$4\r\nINCR\r\n$1\r\nc\r\n";
+        assert_eq!(String::from_utf8_lossy(&payload), expected);
+    }
+
+    #[test]
+    fn items_keep_their_arguments_and_sessions() {
+        let mut batch = mixed();
+        batch.close();
+        let line = |item| {
+            let words: Vec<_> = batch.args(item).from(0).map(String::from_utf8_lossy).collect();
+            words.join(" ")
+        };
+        let lines: Vec<_> = batch.items.iter().map(line).collect();
+        assert_eq!(lines, ["SET a 1", "GET a", "INCR b", "INCR c"]);
+        let ranges: Vec<_> =
+            batch.client_ranges.iter().map(|range| (range.session.id, range.end)).collect();
+        assert_eq!(ranges, [(1, 2), (2, 4)]);
+    }
+}

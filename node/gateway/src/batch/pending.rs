@@ -1,0 +1,170 @@
+//! Batches in flight, and the replies for those that fail.
+
+use std::collections::{BTreeSet, VecDeque};
+
+use quoris_consensus::RaftId;
+use quoris_engine::{Args, CommandError};
+
+use super::{Batch, ItemKind};
+
+/// Batches that have been proposed, in the order of their tags.
+#[derive(Default)]
+pub(crate) struct Pending {
+    batches: VecDeque<(u64, Batch)>,
+    next_tag: u64,
+    /// Tags of timed-out batches. Their clients have been answered, but they may still be applied.
+    in_doubt: BTreeSet<u64>,
+    spare: Vec<Batch>,
+}
+
+impl Pending {
+    /// Registers a proposed batch and returns its tag.
+    pub(crate) fn push(&mut self, batch: Batch) -> u64 {
+        self.next_tag += 1;
+        self.batches.push_back((self.next_tag, batch));
+        self.next_tag
+    }
+
+    /// Removes and returns the batch with this tag.
+    pub(crate) fn take(&mut self, tag: u64) -> Option<Batch> {
+        if self.batches.front().is_some_and(|(front, _)| *front == tag) {
+            return self.batches.pop_front().map(|(_, batch)| batch);
+        }
+        let at = self.batches.binary_search_by_key(&tag, |(tag, _)| *tag).ok()?;
+        self.batches.remove(at).map(|(_, batch)| batch)
+    }
+
+    /// Returns the batches in flight, in proposal order.
+    pub(crate) fn batches(&self) -> impl Iterator<Item = &Batch> {
+        self.batches.iter().map(|(_, batch)| batch)
+    }
+
+    /// Records that a batch has timed out but may still be applied.
+    pub(crate) fn mark_in_doubt(&mut self, tag: u64) {
+        self.in_doubt.insert(tag);
+    }
+
+    /// Records that a timed-out batch has been applied or has failed.
+    pub(crate) fn resolve_in_doubt(&mut self, tag: u64) {
+        self.in_doubt.remove(&tag);
+    }
+
+    /// Whether a timed-out batch may still be applied. Its contents are no longer known.
+    pub(crate) fn has_in_doubt(&self) -> bool {
+        !self.in_doubt.is_empty()
+    }
+
+    /// The tag of the batch that was proposed last.
+    pub(crate) fn newest(&self) -> u64 {
+        self.next_tag
+    }
+
+    /// Returns the tags of the batches in flight, up to and including `newest`.
+    pub(crate) fn up_to(&self, newest: u64) -> Vec<u64> {
+        let tags = self.batches.iter().map(|(tag, _)| *tag);
+        tags.take_while(|tag| *tag <= newest).collect()
+    }
+
+    /// Returns the number of batches in flight.
+    pub(crate) fn len(&self) -> usize {
+        self.batches.len()
+    }
+
+    /// Returns an empty batch, reusing a finished one if possible.
+    pub(crate) fn fresh(&mut self) -> Batch {
+        self.spare.pop().unwrap_or_default()
+    }
+
+    /// Keeps a finished batch's allocations for reuse.
+    pub(crate) fn reuse(&mut self, batch: Batch) {
+        if self.spare.len() < 8 {
+            self.spare.push(batch.recycle());
+        }
+    }
+}
+
+/// Why a batch was not applied under its tag.
+#[derive(Clone, Debug)]
+pub(crate) enum Failure {
+    /// It provably never reached the log. Holds the current leader, if known.
+    NotAppended(Option<RaftId>),
+    /// It may or may not be committed.
+    Unknown,
+}
+
+impl Failure {
+    /// Returns the current leader, if known.
+    pub(crate) fn leader(&self) -> Option<RaftId> {
+        if let Failure::NotAppended(leader) = self { *leader } else { None }
+    }
+
+    /// Returns the error reply for one command of the batch. `leader` is the current leader's
+    /// client address.
+    pub(crate) fn reply(
+        &self,
+        kind: ItemKind,
+        args: &Args<'_>,
+        key: Option<usize>,
+        leader: Option<&(String, u16)>,
+    ) -> CommandError {
+        match (self, leader) {
+            (Failure::Unknown, _) if kind != ItemKind::Read => crate::node_error::OUTCOME_UNKNOWN,
+            // The command had no effect, so it is safe to retry.
+            (Failure::Unknown, _) | (_, None) => crate::node_error::TRY_AGAIN,
+            (Failure::NotAppended(_), Some((host, port))) => {
+                match key.and_then(|word| args.try_get(word)) {
+                    Some(key) => {
+                        let slot = quoris_engine::Slot::of_key(key).number();
+                        crate::node_error::moved(slot, host, *port)
+                    }
+                    None => crate::node_error::TRY_AGAIN,
+                }
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quoris_engine::Slot;
+
+    use super::super::tests::mixed;
+    use super::*;
+    use crate::node_error;
+
+    #[test]
+    fn a_failed_batch_never_claims_more_than_is_known() {
+        let mut batch = mixed();
+        batch.close();
+        let (write, read) = (&batch.items[0], &batch.items[1]);
+        let leader = ("10.0.0.2".to_owned(), 7);
+        let reply = |failure: &Failure, item: &super::super::Item| {
+            let leader = failure.leader().map(|_| &leader);
+            failure.reply(item.kind, &batch.args(item), Some(1), leader)
+        };
+        let moved = Failure::NotAppended(Some(2));
+        let slot = Slot::of_key(b"a").number();
+        assert_eq!(reply(&Failure::Unknown, write), node_error::OUTCOME_UNKNOWN);
+        assert_eq!(reply(&Failure::Unknown, read), node_error::TRY_AGAIN);
+        assert_eq!(reply(&Failure::NotAppended(None), write), node_error::TRY_AGAIN);
+        assert_eq!(reply(&moved, write), node_error::moved(slot, "10.0.0.2", 7));
+        assert_eq!(reply(&moved, read), node_error::moved(slot, "10.0.0.2", 7));
+    }
+
+    #[test]
+    fn batches_are_found_by_tag_in_any_order() {
+        let mut pending = Pending::default();
+        let tags: Vec<_> = (0..4).map(|_| pending.push(Batch::default())).collect();
+        assert!(pending.take(tags[2]).is_some());
+        assert!(pending.take(tags[2]).is_none());
+        assert!(pending.take(tags[0]).is_some());
+        assert!(pending.take(tags[3]).is_some());
+        assert_eq!(pending.len(), 1);
+        assert!(pending.take(0).is_none());
+        pending.mark_in_doubt(tags[1]);
+        pending.resolve_in_doubt(tags[0]);
+        assert!(pending.has_in_doubt());
+        pending.resolve_in_doubt(tags[1]);
+        assert!(!pending.has_in_doubt());
+    }
+}

@@ -1,0 +1,85 @@
+//! Replies to the clients of a batch that was not appended or whose outcome is unknown.
+
+use quoris_engine::CommandError;
+use quoris_resp::Writer;
+
+use crate::blocking::UnblockReason;
+use crate::dispatch::apply_reply_mode;
+use crate::frontend::resume_after_batch;
+use crate::gateway::Gateway;
+use crate::node_error;
+use crate::session::Session;
+use crate::batch::{Failure, Item, ItemKind};
+
+/// Sends error replies for the pending batch `tag`.
+pub(crate) fn fail_batch(gateway: &Gateway, tag: u64, failure: &Failure) {
+    gateway.shard.proposal_failed(tag);
+    let Some(batch) = gateway.pending.borrow_mut().take(tag) else {
+        gateway.pending.borrow_mut().resolve_in_doubt(tag);
+        return gateway.parked.resume_in_flight();
+    };
+    let mut first = 0;
+    for range in &batch.client_ranges {
+        let session = &*range.session;
+        let (tls, leader) = (session.is_encrypted.get(), failure.leader());
+        let leader = leader.and_then(|leader| gateway.routes().client_address(leader, tls));
+        let mut output = gateway.take_output(session);
+        let mut items = &batch.items[first..range.end as usize];
+        while let [item, rest @ ..] = items {
+            let inside = match item.kind {
+                ItemKind::Exec(count) => &rest[..count as usize],
+                _ => &[],
+            };
+            items = &rest[inside.len()..];
+            if matches!(item.kind, ItemKind::BlockedWrite | ItemKind::BlockedRead) {
+                match failure {
+                    Failure::Unknown if item.kind == ItemKind::BlockedWrite => {
+                        gateway.on_attempt_failed(&range.session);
+                        gateway.unblock_client(&range.session, UnblockReason::Error(node_error::OUTCOME_UNKNOWN));
+                    }
+                    _ => gateway.on_attempt_failed(&range.session),
+                }
+                continue;
+            }
+            gateway.finish_first_attempt(session);
+            if item.kind == ItemKind::ReadyReply {
+                let reply_start = output.len();
+                output.extend_from_slice(&batch.args(item)[0]);
+                apply_reply_mode(session, &mut output, reply_start);
+                continue;
+            }
+            // A transaction is redirected by the slot of its first key.
+            let keyed = inside.iter().find(|item| key_of(gateway, item).is_some()).unwrap_or(item);
+            let error = {
+                let (args, key) = (batch.args(keyed), key_of(gateway, keyed));
+                failure.reply(item.kind, &args, key, leader.as_ref())
+            };
+            reject(gateway, session, &mut output, item, &error);
+        }
+        gateway.restore_output(session, output);
+        resume_after_batch(gateway, range);
+        first = range.end as usize;
+    }
+    gateway.pending.borrow_mut().reuse(batch);
+    gateway.parked.resume_in_flight();
+    gateway.serve_ready_keys();
+    gateway.flusher.wake();
+}
+
+fn key_of(gateway: &Gateway, item: &Item) -> Option<usize> {
+    gateway.registry.entry(item.number).keys.first()
+}
+
+fn reject(
+    gateway: &Gateway,
+    session: &Session,
+    output: &mut Vec<u8>,
+    item: &Item,
+    error: &CommandError,
+) {
+    let reply_start = output.len();
+    Writer::new(output, session.protocol.get()).error(error.as_str());
+    gateway.stats.record_rejected(item.number);
+    gateway.count_error(error);
+    apply_reply_mode(session, output, reply_start);
+}

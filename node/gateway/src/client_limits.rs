@@ -1,0 +1,97 @@
+//! Limits on client memory: `maxmemory-clients` and the query and output buffer limits.
+//!
+//! A client's memory usage is updated after its task runs and whenever it leaves output unread. The
+//! total is therefore always current without scanning idle clients.
+
+use std::cmp::Reverse;
+
+use tokio::time::Instant;
+use tracing::warn;
+
+use crate::flush::enforce_output_limit;
+use crate::gateway::Gateway;
+use crate::session::{CloseState, Session};
+
+/// Lower bound for `maxmemory-clients`; a smaller limit would evict every client.
+const LIMIT_MIN: u64 = 128 << 10;
+
+impl Gateway {
+    /// Records the client's current memory usage and evicts the largest clients if the total
+    /// exceeds the limit.
+    pub(crate) fn update_client_memory(&self, session: &Session) {
+        if !session.authenticated.get() {
+            self.limit_unauthenticated(session);
+        }
+        let bytes = if session.close_state() == CloseState::Now { 0 } else { session.memory_usage() };
+        self.sessions.set_memory_usage(session, bytes);
+        self.evict_clients();
+    }
+
+    /// Closes the biggest clients until `maxmemory-clients` holds, unauthenticated ones first.
+    pub(crate) fn evict_clients(&self) {
+        let Some(limit) = self.client_limit() else { return };
+        if self.sessions.bytes() <= limit || !self.sessions.can_shrink() {
+            return;
+        }
+        let mut clients = self.sessions.list();
+        clients.retain(|client| !client.no_evict.get());
+        clients.sort_unstable_by_key(|client| {
+            (client.authenticated.get(), Reverse(client.memory_bytes.get()))
+        });
+        for client in clients {
+            if self.sessions.bytes() <= limit {
+                return;
+            }
+            self.evict_client(&client, client.memory_bytes.get());
+        }
+    }
+
+    fn evict_client(&self, client: &Session, bytes: usize) {
+        if client.authenticated.get() || self.unauthenticated.may_warn(Instant::now()) {
+            warn!(
+                client = client.id,
+                bytes, "closing a client over maxmemory-clients or the available memory"
+            );
+        }
+        self.stats.evicted_clients.set(self.stats.evicted_clients.get() + 1);
+        client.kill();
+        self.sessions.set_memory_usage(client, 0);
+    }
+
+    /// Closes a client whose output exceeds a limit while more replies are still being produced,
+    /// and discards its output. A short pipeline can request a large value thousands of times.
+    pub(crate) fn check_output(&self, client: &Session, output: &mut Vec<u8>) {
+        let bytes = output.len();
+        if client.close_state() != CloseState::Now {
+            enforce_output_limit(self, client, bytes);
+        }
+        let is_over = || {
+            bytes > self.shard.output_bytes_max()
+                || !client.no_evict.get() && self.client_limit().is_some_and(|limit| bytes > limit)
+        };
+        if client.close_state() != CloseState::Now && is_over() {
+            self.evict_client(client, bytes);
+        }
+        if client.close_state() == CloseState::Now {
+            *output = Vec::new();
+        }
+    }
+
+    /// Returns the size limit for an incomplete request or a queued transaction.
+    pub(crate) fn query_bytes_max(&self) -> usize {
+        self.config.borrow().client_query_buffer_limit().min(self.shard.request_bytes_max())
+    }
+
+    fn client_limit(&self) -> Option<usize> {
+        let config = self.config.borrow();
+        let limit = match config.maxmemory_clients() {
+            0 => return None,
+            bytes @ 1.. => bytes as u64,
+            percent if config.maxmemory() > 0 => {
+                (config.maxmemory() as f64 * -percent as f64 / 100.0) as u64
+            }
+            _ => return None,
+        };
+        Some(limit.max(LIMIT_MIN) as usize)
+    }
+}

@@ -1,0 +1,156 @@
+//! The client listeners. `CONFIG SET` can rebind them at runtime without closing existing
+//! connections.
+
+use std::cell::RefCell;
+use std::io;
+use std::net::{IpAddr, SocketAddr};
+use std::rc::Rc;
+
+use futures::future::LocalBoxFuture;
+use quoris_config::Config;
+use quoris_consensus::Transport;
+use tokio::task::JoinSet;
+
+use super::accept::listen;
+use crate::gateway::Gateway;
+
+/// A client address cannot be bound.
+#[derive(Debug, thiserror::Error)]
+#[error("{directive} {}: cannot listen at {address}: {source}; choose another with --{directive} or --bind", address.port())]
+pub struct ListenError {
+    /// The directive that configures the port.
+    pub directive: &'static str,
+    pub address: SocketAddr,
+    pub source: io::Error,
+}
+
+/// The client ports; 0 means disabled.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Ports {
+    /// `port`.
+    pub plain: u16,
+    /// `tls-port`.
+    pub tls: u16,
+}
+
+impl Ports {
+    /// Returns the configured ports.
+    pub fn of(config: &Config) -> Self {
+        Ports { plain: config.port(), tls: config.tls_port() }
+    }
+
+    /// Returns the plain port, or the TLS port if that is disabled.
+    pub fn main(self) -> u16 {
+        if self.plain == 0 { self.tls } else { self.plain }
+    }
+}
+
+/// A bound address that is not accepting connections yet.
+pub struct Listener {
+    /// The address with the port that was actually bound.
+    pub address: SocketAddr,
+    accept: Box<dyn FnOnce(Rc<Gateway>) -> LocalBoxFuture<'static, ()>>,
+}
+
+type Opened = Result<(Vec<Listener>, Ports), ListenError>;
+/// Binds addresses at the given ports. Boxed to erase the transport type.
+type Open = dyn Fn(Vec<(IpAddr, bool)>, Ports) -> LocalBoxFuture<'static, Opened>;
+
+/// Binds client addresses and owns their accept tasks.
+pub struct Listeners {
+    open: Box<Open>,
+    accepting: RefCell<JoinSet<()>>,
+}
+
+impl Listeners {
+    /// Creates an empty set that will bind on `transport`.
+    pub fn new<T: Transport>(transport: &T) -> Self {
+        let transport = transport.clone();
+        let open = move |binds, ports| -> LocalBoxFuture<'static, Opened> {
+            Box::pin(open_all(transport.clone(), binds, ports))
+        };
+        Listeners { open: Box::new(open), accepting: RefCell::default() }
+    }
+
+    /// Binds the addresses, each paired with whether it is optional, and returns the listeners and
+    /// their ports. If both ports are 0, a free plain port is chosen.
+    ///
+    /// # Errors
+    /// Fails if a required address cannot be bound.
+    pub async fn open(
+        &self,
+        binds: &[(IpAddr, bool)],
+        ports: Ports,
+    ) -> Result<(Vec<Listener>, Ports), ListenError> {
+        (self.open)(binds.to_vec(), ports).await
+    }
+
+    /// Starts accepting connections on `listeners`.
+    pub(crate) fn accept(&self, gateway: &Rc<Gateway>, listeners: Vec<Listener>) {
+        let mut accepting = self.accepting.borrow_mut();
+        for listener in listeners {
+            accepting.spawn_local((listener.accept)(Rc::clone(gateway)));
+        }
+    }
+
+    /// Stops accepting and closes all listeners.
+    pub(crate) async fn close(&self) {
+        let mut accepting = self.accepting.take();
+        accepting.shutdown().await;
+    }
+}
+
+/// Aborts the accept tasks when dropped. This breaks the reference cycle between them and the
+/// gateway.
+pub(crate) async fn close_listeners_on_drop(gateway: Rc<Gateway>) {
+    struct Closing(Rc<Gateway>);
+
+    impl Drop for Closing {
+        fn drop(&mut self) {
+            drop(self.0.listeners.accepting.take());
+        }
+    }
+
+    let _closing = Closing(gateway);
+    std::future::pending().await
+}
+
+async fn open_all<T: Transport>(
+    transport: T,
+    binds: Vec<(IpAddr, bool)>,
+    mut ports: Ports,
+) -> Opened {
+    let mut listeners = Vec::new();
+    if ports.plain != 0 || ports.tls == 0 {
+        listeners = open(&transport, &binds, ports.plain, false).await?;
+        ports.plain = listeners.first().map_or(ports.plain, |listener| listener.address.port());
+    }
+    if ports.tls != 0 {
+        listeners.extend(open(&transport, &binds, ports.tls, true).await?);
+    }
+    Ok((listeners, ports))
+}
+
+async fn open<T: Transport>(
+    transport: &T,
+    binds: &[(IpAddr, bool)],
+    port: u16,
+    is_encrypted: bool,
+) -> Result<Vec<Listener>, ListenError> {
+    let mut listeners = Vec::new();
+    for (address, is_optional) in binds.iter().copied() {
+        match listen(transport, address, port, is_encrypted).await {
+            Ok(listener) => listeners.push(Listener {
+                address: listener.address,
+                accept: Box::new(|gateway| Box::pin(listener.run(gateway))),
+            }),
+            Err(_) if is_optional => {}
+            Err(source) => {
+                let address = SocketAddr::new(address, port);
+                let directive = if is_encrypted { "tls-port" } else { "port" };
+                return Err(ListenError { directive, address, source });
+            }
+        }
+    }
+    Ok(listeners)
+}

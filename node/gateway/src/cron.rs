@@ -1,0 +1,118 @@
+//! Periodic maintenance, like Redis's `serverCron`, and the handling of leadership changes.
+
+use std::rc::Rc;
+use std::time::Duration;
+
+use quoris_world::Exit;
+use quoris_world::event_log::Event;
+use tokio::time::{Instant, sleep};
+
+use crate::blocking::UnblockReason;
+use crate::gateway::Gateway;
+use crate::node_error;
+use crate::session::ParkReason;
+
+const LEADER_POLL_INTERVAL: Duration = Duration::from_millis(25);
+
+/// Runs periodic maintenance `hz` times per second until dropped.
+pub(crate) async fn run(gateway: Rc<Gateway>) {
+    let mut last_second = Instant::now();
+    loop {
+        // Read on every iteration, because `CONFIG SET` can change it.
+        let hz = gateway.config.borrow().hz().clamp(1, 500);
+        sleep(Duration::from_secs(1) / hz).await;
+        if gateway.instruments.cron_paused.get() {
+            continue;
+        }
+        let now = Instant::now();
+        gateway.sample(now);
+        let newest = gateway.shard.group().status().snapshot;
+        let changes = gateway.shard.counts.changes.get();
+        if gateway.shard.saves.detect_automatic_snapshot(newest, gateway.shard.unix_ms(now), changes)
+            && let Some(position) = newest
+        {
+            let event = Event::SnapshotTaken { index: position.index, took_ms: None };
+            gateway.event_log.record(event);
+        }
+        if now - last_second >= Duration::from_secs(1) {
+            last_second = now;
+            // Update the peak memory usage. Querying the allocator and kernel is too slow to do
+            // more often.
+            gateway.instruments.memory_now(gateway.shard.unix_ms(now));
+            close_idle(&gateway);
+            gateway.replication_cron();
+            gateway.tls.reload_if_changed(&gateway.config.borrow());
+        }
+    }
+}
+
+/// Closes clients that have been idle for longer than `timeout`.
+fn close_idle(gateway: &Gateway) {
+    let Some(timeout) = gateway.config.borrow().timeout() else { return };
+    let now_ms = gateway.shard.unix_ms(Instant::now());
+    for session in gateway.sessions.list() {
+        let idle_ms = now_ms.saturating_sub(session.active_ms.get());
+        let receives_pushes = session.is_subscriber.get() || session.replica_link.borrow().is_some();
+        let is_exempt = receives_pushes || session.park_reason() != ParkReason::NotParked;
+        if !is_exempt && u128::from(idle_ms) > timeout.as_millis() {
+            session.kill();
+        }
+    }
+}
+
+/// Reacts to leadership changes, and stops the node if its Raft group fails.
+pub(crate) async fn watch_group(gateway: Rc<Gateway>) {
+    let mut raft_state = gateway.shard.group().watch();
+    let leading = || gateway.shard.group().is_leader().then(|| gateway.shard.group().term());
+    let mut leader_term = leading();
+    gateway.is_leader_confirmed.set(raft_state.borrow().is_ready);
+    while raft_state.changed().await.is_ok() {
+        let fault = raft_state.borrow_and_update().fault.clone();
+        gateway.is_leader_confirmed.set(raft_state.borrow().is_ready);
+        if let Some(fault) = fault {
+            tracing::error!(error = %fault, "the shard has stopped");
+            gateway.stop(Exit::Failed);
+            return;
+        }
+        let term = leading();
+        if leader_term != term {
+            gateway.scripts.abort_for_leadership_change();
+        }
+        if leader_term.is_some() && leader_term != term {
+            gateway.mark_all_watchers();
+            gateway.invalidate_all();
+            tokio::task::spawn_local(redirect_blocked_to_new_leader(Rc::clone(&gateway)));
+        }
+        if term.is_some() && leader_term != term {
+            gateway.shard.engine.borrow().clear_local_scripts();
+        }
+        leader_term = term;
+        gateway.parked.resume_leaderless();
+    }
+}
+
+/// Redirects blocked clients once the new leader is known, or unblocks them with an error after a
+/// timeout.
+async fn redirect_blocked_to_new_leader(gateway: Rc<Gateway>) {
+    let group = gateway.shard.group();
+    let mut raft_state = group.watch();
+    let end = Instant::now() + gateway.cluster().timing().leaderless_timeout();
+    while gateway.blocked_clients.need_leader() {
+        if group.is_leader() {
+            // Leader again: retry for any keys that were written in the meantime.
+            gateway.signal_all_keys_ready();
+            return gateway.serve_ready_keys();
+        }
+        if Instant::now() >= end {
+            return gateway.unblock_clients(|_, waiter| {
+                let end = || UnblockReason::ErrorAndClose(node_error::UNBLOCKED_BY_ROLE_CHANGE);
+                (!waiter.is_readonly).then(end)
+            });
+        }
+        gateway.redirect_waiters();
+        tokio::select! {
+            changed = raft_state.changed() => if changed.is_err() { return },
+            () = sleep(LEADER_POLL_INTERVAL) => {}
+        }
+    }
+}

@@ -1,0 +1,60 @@
+//! Authentication and ACL checks for clients that are unauthenticated or restricted.
+
+use quoris_engine::spec::Flags;
+use quoris_engine::{Args, version};
+
+use super::run::{Runner, StepResult};
+use crate::registry::{CommandEntry, MultiRole};
+use crate::node_error;
+use crate::session::ParkReason;
+use crate::users::{Context, SCRIPT_USER_COMMAND};
+
+impl Runner<'_> {
+    /// Rejects the command if the client may not run it. Returns `None` if it may.
+    #[inline(never)]
+    pub(super) fn check_client(
+        &mut self,
+        entry: &CommandEntry,
+        args: &Args<'_>,
+        output: &mut Vec<u8>,
+    ) -> Option<StepResult> {
+        let session = self.session;
+        if !session.authenticated.get() {
+            let needs_no_auth = entry.has(Flags::NO_AUTH) || self.gateway.is_proven_claim(entry, args);
+            return (!needs_no_auth).then(|| self.reject(entry, &node_error::NO_AUTH, output));
+        }
+        let is_writing_script = entry.as_read.is_some() && entry.command.writes();
+        if is_writing_script && self.gateway.shard.engine_version() < version::SCRIPT_ACL {
+            return Some(self.reject(entry, &node_error::SCRIPT_ACL_UNSUPPORTED, output));
+        }
+        let is_in_multi = session.is_in_multi();
+        let Err(denial) = self.gateway.check_permissions(session, entry, args) else {
+            if is_in_multi && matches!(entry.role, MultiRole::Queued | MultiRole::ConfigSet) {
+                // Options are checked when the transaction runs.
+                return None;
+            }
+            let refused = session.check_options(entry, args).err();
+            return refused.map(|error| self.reject(entry, &error, output));
+        };
+        if self.has_batch && !is_in_multi {
+            // Wait for the batch, so that the denial is sent in order and logged only once.
+            return Some(StepResult::ParkAndRetry(ParkReason::Batch));
+        }
+        let context = if is_in_multi { Context::Multi } else { Context::TopLevel };
+        self.gateway.log_denied_command(session, entry, args, &denial, context);
+        Some(self.reject(entry, &denial.error, output))
+    }
+
+    /// Makes the scripts that join the open batch next run with this client's permissions.
+    pub(super) fn set_script_caller(&self) {
+        let mut open_batch = self.gateway.open_batch.borrow_mut();
+        let user = self.session.user().filter(|user| !user.script_permissions.is_unlimited());
+        if user.is_none() && !open_batch.has_restricted_caller() {
+            return;
+        }
+        let number = self.gateway.registry.number_of(SCRIPT_USER_COMMAND);
+        let number = number.expect("the engine declares this command");
+        let catalogue = self.gateway.registry.catalogue();
+        open_batch.set_caller(user.as_ref().map(|user| user.script_user_command(catalogue)), number);
+    }
+}

@@ -1,0 +1,244 @@
+//! Adaptive group commit: decides how long the open batch waits for more clients.
+//!
+//! A batch has a high fixed cost: an append on every node, a round trip to every follower, and
+//! wakeups in three processes. Closed-loop clients, which write again as soon as they get a reply,
+//! synchronize with the batches. Without a delay they split into two groups: the requests of one
+//! group arrive while the batch of the other is in flight and are proposed as soon as possible.
+//! This repeats indefinitely and costs twice as much as a single batch with all clients. Therefore,
+//! as with the commit delay of other databases, a batch
+//!
+//! - is not proposed while another one is in flight, and
+//! - then lingers for as many sessions as have just received replies, as long as they keep
+//!   arriving.
+//!
+//! A small number of clients never waits. If clients do not return promptly after their replies,
+//! lingering backs off exponentially.
+
+use std::cell::Cell;
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+/// With fewer sessions than this, batches are small anyway and do not linger.
+const LINGER_CLIENTS_MIN: usize = 8;
+
+/// How long the batch lingers after the latest session joined. In a closed loop the next request is
+/// microseconds away, but its sender may be waiting for a CPU core.
+const LINGER_IDLE_TIMEOUT: Duration = Duration::from_micros(100);
+
+const LINGER_TOTAL_TIMEOUT: Duration = Duration::from_micros(400);
+
+/// Limit on consecutive socket polls without a new session. This bound does not need the clock,
+/// which stands still in the simulation while any task is runnable.
+const POLLS_MAX: u32 = 1000;
+
+/// A batch of this size amortizes its fixed cost and is proposed without lingering.
+const BATCH_BYTES_TARGET: usize = 64 << 10;
+
+/// Limit on the number of batches that skip lingering after it has failed.
+const BACKOFF_BATCHES_MAX: u32 = 64;
+
+/// What to do with the open batch.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Decision {
+    Propose,
+    /// Keep it open until the batch in flight has been applied.
+    Defer,
+    /// Keep it open and poll the sockets once more.
+    Linger,
+}
+
+/// The inputs of a [`Decision`].
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct BatchLoad {
+    /// Number of sessions in the open batch.
+    pub(crate) joined: usize,
+    /// Payload size of the open batch.
+    pub(crate) bytes: usize,
+    /// Number of sessions in batches in flight; `None` if no batch is in flight.
+    pub(crate) in_flight: Option<usize>,
+}
+
+#[derive(Default)]
+pub(crate) struct GroupCommit {
+    /// Number of sessions that the open batch is expected to reach.
+    expected: Cell<usize>,
+    /// Number of sessions that had joined at the previous poll.
+    seen: Cell<usize>,
+    /// When lingering started, and when the latest session joined.
+    since: Cell<Option<(Instant, Instant)>>,
+    polls: Cell<u32>,
+    /// Number of upcoming batches that skip lingering.
+    backoff_batches: Cell<u32>,
+    /// The backoff to use the next time that lingering fails.
+    next_backoff_batches: Cell<u32>,
+}
+
+impl GroupCommit {
+    /// Records that a batch was applied, so its `sessions` may write again. `joined` sessions are
+    /// already in the open batch.
+    pub(crate) fn on_applied(&self, sessions: usize, joined: usize) {
+        self.expected.set(self.expected.get().max(joined) + sessions);
+    }
+
+    /// Records that the open batch was proposed with `joined` sessions.
+    pub(crate) fn on_proposed(&self, joined: usize) {
+        let missing = self.expected.take().saturating_sub(joined);
+        let backoff = self.backoff_batches.get();
+        if backoff > 0 {
+            self.backoff_batches.set(backoff - 1);
+        } else if self.since.get().is_some() {
+            // A few clients may have left, but if most did not return, the load is not a closed
+            // loop.
+            let next = if missing > joined { self.next_backoff_batches.get().max(1) } else { 0 };
+            self.backoff_batches.set(next);
+            self.next_backoff_batches.set((next * 2).min(BACKOFF_BATCHES_MAX));
+        }
+        self.since.set(None);
+        self.seen.set(0);
+        self.polls.set(0);
+    }
+
+    /// Decides whether to propose the open batch now.
+    pub(crate) fn decide(&self, load: &BatchLoad, now: impl Fn() -> Instant) -> Decision {
+        let BatchLoad { joined, bytes, in_flight: under_way } = *load;
+        if joined == 0 || bytes >= BATCH_BYTES_TARGET || self.backoff_batches.get() > 0 {
+            return Decision::Propose;
+        }
+        if let Some(in_flight) = under_way {
+            return if joined + in_flight < LINGER_CLIENTS_MIN { Decision::Propose } else { Decision::Defer };
+        }
+        let expected = self.expected.get();
+        if expected < LINGER_CLIENTS_MIN || joined >= expected {
+            return Decision::Propose;
+        }
+        let now = now();
+        let (began, mut last) = self.since.get().unwrap_or((now, now));
+        if joined != self.seen.replace(joined) {
+            last = now;
+            self.polls.set(0);
+        }
+        self.since.set(Some((began, last)));
+        self.polls.set(self.polls.get() + 1);
+        let is_over = now - last > LINGER_IDLE_TIMEOUT || now - began > LINGER_TOTAL_TIMEOUT;
+        if is_over || self.polls.get() > POLLS_MAX { Decision::Propose } else { Decision::Linger }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A [`GroupCommit`] with a manual clock.
+    struct Fixture {
+        group_commit: GroupCommit,
+        now: Cell<Instant>,
+    }
+
+    impl Fixture {
+        fn new() -> Fixture {
+            Fixture { group_commit: GroupCommit::default(), now: Cell::new(Instant::now()) }
+        }
+
+        fn advance(&self, duration: Duration) {
+            self.now.set(self.now.get() + duration);
+        }
+
+        fn decide_idle(&self, joined: usize) -> Decision {
+            let load = BatchLoad { joined, bytes: joined, in_flight: None };
+            self.group_commit.decide(&load, || self.now.get())
+        }
+
+        fn decide_in_flight(&self, joined: usize, in_flight: usize) -> Decision {
+            let load = BatchLoad { joined, bytes: joined, in_flight: Some(in_flight) };
+            self.group_commit.decide(&load, || self.now.get())
+        }
+
+        /// Replies to `sessions` clients, of which `back` return before lingering times out.
+        fn round(&self, sessions: usize, back: usize) {
+            self.group_commit.on_applied(sessions, 0);
+            self.decide_idle(back);
+            self.advance(LINGER_IDLE_TIMEOUT * 2);
+            assert_eq!(self.decide_idle(back), Decision::Propose);
+            self.group_commit.on_proposed(back);
+        }
+    }
+
+    #[test]
+    fn two_client_groups_merge_into_one_batch() {
+        let fixture = Fixture::new();
+        assert_eq!(fixture.decide_in_flight(25, 25), Decision::Defer);
+        fixture.group_commit.on_applied(25, 25);
+        assert_eq!(fixture.decide_idle(25), Decision::Linger);
+        for joined in 26..50 {
+            fixture.advance(LINGER_IDLE_TIMEOUT / 10);
+            assert_eq!(fixture.decide_idle(joined), Decision::Linger);
+        }
+        assert_eq!(fixture.decide_idle(50), Decision::Propose);
+    }
+
+    #[test]
+    fn few_clients_do_not_linger() {
+        let fixture = Fixture::new();
+        assert_eq!(fixture.decide_idle(1), Decision::Propose);
+        assert_eq!(fixture.decide_in_flight(3, 4), Decision::Propose);
+        fixture.group_commit.on_applied(4, 3);
+        assert_eq!(fixture.decide_idle(3), Decision::Propose);
+    }
+
+    #[test]
+    fn lingering_ends_after_idle_timeout() {
+        let fixture = Fixture::new();
+        fixture.group_commit.on_applied(50, 0);
+        assert_eq!(fixture.decide_idle(40), Decision::Linger);
+        fixture.advance(LINGER_IDLE_TIMEOUT);
+        assert_eq!(fixture.decide_idle(40), Decision::Linger);
+        fixture.advance(Duration::from_micros(1));
+        assert_eq!(fixture.decide_idle(40), Decision::Propose);
+    }
+
+    #[test]
+    fn lingering_ends_after_total_timeout() {
+        let fixture = Fixture::new();
+        fixture.group_commit.on_applied(500, 0);
+        let polls = (1..100).take_while(|joined| {
+            fixture.advance(LINGER_IDLE_TIMEOUT / 2);
+            fixture.decide_idle(*joined) == Decision::Linger
+        });
+        assert_eq!(polls.count(), 9);
+    }
+
+    #[test]
+    fn lingering_ends_after_poll_limit_with_frozen_clock() {
+        let fixture = Fixture::new();
+        fixture.group_commit.on_applied(50, 0);
+        let polls = (0..=POLLS_MAX).take_while(|_| fixture.decide_idle(40) == Decision::Linger).count();
+        assert_eq!(polls, POLLS_MAX as usize);
+    }
+
+    #[test]
+    fn lingering_backs_off_when_clients_do_not_return() {
+        let fixture = Fixture::new();
+        for backoff in [1, 2, 4, 8, 16, 32, 64, 64] {
+            fixture.round(50, 10);
+            for _ in 0..backoff {
+                fixture.group_commit.on_applied(50, 0);
+                assert_eq!(fixture.decide_idle(10), Decision::Propose);
+                assert_eq!(fixture.decide_in_flight(10, 40), Decision::Propose);
+                fixture.group_commit.on_proposed(10);
+            }
+        }
+        // One successful round resets the backoff.
+        fixture.round(50, 45);
+        fixture.group_commit.on_applied(45, 0);
+        assert_eq!(fixture.decide_idle(1), Decision::Linger);
+    }
+
+    #[test]
+    fn large_batch_is_proposed_immediately() {
+        let fixture = Fixture::new();
+        let load = BatchLoad { joined: 20, bytes: BATCH_BYTES_TARGET, in_flight: Some(20) };
+        let decision = fixture.group_commit.decide(&load, || fixture.now.get());
+        assert_eq!(decision, Decision::Propose);
+    }
+}

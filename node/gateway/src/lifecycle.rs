@@ -1,0 +1,149 @@
+//! Gateway startup and graceful shutdown, driven by the node that owns it.
+
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use quoris_cluster::RoutingChange;
+use quoris_consensus::{PubSubHandler, Outcome, OutcomeCallback, RaftId};
+use send_wrapper::SendWrapper;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep};
+
+use crate::connection::{Listener, enforce_authentication_timeout, close_listeners_on_drop};
+use crate::gateway::Gateway;
+use crate::pubsub::{self, NodeMessages};
+use crate::batch::Failure;
+use crate::parking::Pause;
+use crate::{blocking, claims, defrag, batch_failure, flush, samples, proposal_timeout, cron, upstream};
+
+/// How long a stopping node waits for commands in flight.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// A stopping node exits once it has received no input for this long.
+const QUIET_PERIOD: Duration = Duration::from_millis(25);
+
+/// Minimum drain time with active clients. A redirected client may return on another connection
+/// because of routing information that it fetched just before.
+const REDIRECT_GRACE_PERIOD: Duration = Duration::from_millis(250);
+
+/// A client that was active within this many milliseconds is expected to send more requests.
+const RECENT_MS: u64 = 1000;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(1);
+
+impl Gateway {
+    /// Starts the tasks that clients need even before the shard's data is loaded.
+    pub fn start_client_tasks(self: &Rc<Self>, tasks: &mut JoinSet<()>) {
+        tasks.spawn_local(flush::run(Rc::clone(self)));
+        tasks.spawn_local(pubsub::run(Rc::clone(self)));
+        tasks.spawn_local(close_listeners_on_drop(Rc::clone(self)));
+        tasks.spawn_local(enforce_authentication_timeout(Rc::clone(self)));
+    }
+
+    /// Starts the remaining tasks. The shard's Raft group must be running.
+    pub fn start_background_tasks(self: &Rc<Self>, tasks: &mut JoinSet<()>) {
+        tasks.spawn_local(cron::run(Rc::clone(self)));
+        tasks.spawn_local(blocking::run(Rc::clone(self)));
+        tasks.spawn_local(claims::run(Rc::clone(self)));
+        tasks.spawn_local(proposal_timeout::run(Rc::clone(self)));
+        tasks.spawn_local(cron::watch_group(Rc::clone(self)));
+        tasks.spawn_local(defrag::run(Rc::clone(self)));
+        tasks.spawn_local(upstream::run(Rc::clone(self)));
+        tasks.spawn_local(samples::run(Rc::clone(self)));
+        tasks.spawn_local(crate::archive::run(Rc::clone(self)));
+        let gateway = SendWrapper::new(Rc::downgrade(self));
+        let is_idle = move || gateway.upgrade().is_none_or(|gateway| gateway.is_idle());
+        self.shard.group().set_idle_check(is_idle);
+        self.trace_if_wanted();
+    }
+
+    /// Starts accepting connections on `listeners`.
+    pub fn accept(self: &Rc<Self>, listeners: Vec<Listener>) {
+        self.listeners.accept(self, listeners);
+    }
+
+    /// Waits until the commands in flight have been answered. If there is a new leader, active
+    /// clients get time to be redirected to it and to refresh their slot maps from this node.
+    /// Otherwise new commands are paused.
+    pub async fn drain(self: &Rc<Self>) {
+        let begun = Instant::now();
+        let (begun_ms, end) = (self.shard.unix_ms(begun), begun + DRAIN_TIMEOUT);
+        let grace = if self.expects_requests(begun_ms) { REDIRECT_GRACE_PERIOD } else { Duration::ZERO };
+        if self.successor().is_none() {
+            self.pause(Pause::All(end));
+        }
+        let mut last = (self.stats.receives.get(), Instant::now());
+        loop {
+            let (receives, now) = (self.stats.receives.get(), Instant::now());
+            if receives != last.0 || !self.is_drained() {
+                last = (receives, now);
+            }
+            let is_quiet = now - last.1 >= QUIET_PERIOD && !self.expects_requests(begun_ms);
+            if now >= end || is_quiet && now >= begun + grace {
+                return;
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// Returns the shard's leader if it is another node.
+    fn successor(&self) -> Option<RaftId> {
+        let leader = self.shard.status().raft_state.leader;
+        leader.filter(|leader| *leader != self.cluster().raft_id())
+    }
+
+    /// Whether a recently active client has sent nothing since `begun_ms`, and so has not been
+    /// redirected to the new leader yet.
+    fn expects_requests(&self, begun_ms: u64) -> bool {
+        if self.successor().is_none() {
+            return false;
+        }
+        let recent_ms = self.shard.unix_ms(Instant::now()).saturating_sub(RECENT_MS);
+        let is_expected = |active_ms: u64| (recent_ms..begun_ms).contains(&active_ms);
+        self.sessions.list().iter().any(|session| is_expected(session.active_ms.get()))
+    }
+
+    /// Stops listening and closes all connections. Waits for their tasks to end, because their
+    /// references would keep the node's state alive. The wait is bounded, since a task that
+    /// panicked never removes its session.
+    pub async fn close(&self) {
+        self.listeners.close().await;
+        let end = Instant::now() + DRAIN_TIMEOUT;
+        while !self.sessions.is_empty() && Instant::now() < end {
+            self.sessions.list().iter().for_each(|session| session.kill());
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// Returns the handler for pub/sub messages from other nodes.
+    pub fn messages(self: &Rc<Self>) -> Rc<dyn PubSubHandler> {
+        Rc::new(NodeMessages::new(self))
+    }
+
+    /// Returns a callback that retries parked requests when the topology or a shard's leader
+    /// changes.
+    pub fn cluster_change_handler(self: &Rc<Self>) -> impl Fn(RoutingChange) + 'static {
+        let gateway = Rc::downgrade(self);
+        move |change| {
+            let Some(gateway) = gateway.upgrade() else { return };
+            match change {
+                RoutingChange::Topology => gateway.set_routes(gateway.cluster()),
+                RoutingChange::Leaders => gateway.parked.resume_leaderless(),
+            }
+        }
+    }
+
+    /// Returns a callback that replies to the clients of a failed proposal.
+    pub fn proposal_failure_handler(self: &Rc<Self>) -> OutcomeCallback {
+        let gateway = SendWrapper::new(Rc::downgrade(self));
+        Arc::new(move |tag, outcome| {
+            let Some(gateway) = gateway.upgrade() else { return };
+            let failure = match outcome {
+                Outcome::NotAppended { leader } => Failure::NotAppended(leader),
+                Outcome::Unknown => Failure::Unknown,
+            };
+            batch_failure::fail_batch(&gateway, tag, &failure);
+        })
+    }
+}

@@ -1,0 +1,139 @@
+//! The error replies that the node itself sends.
+//!
+//! Errors of data commands are in the engine's `error.rs`. Where Redis has the same error, the text
+//! is identical. The comments on the others state what a client may conclude.
+
+use quoris_engine::CommandError;
+
+macro_rules! errors {
+    ($($(#[$doc:meta])* $name:ident = $text:literal;)*) => {
+        $($(#[$doc])* pub const $name: CommandError = CommandError::fixed($text);)*
+    };
+}
+
+errors! {
+    /// A command before `AUTH` where a password is required.
+    NO_AUTH = "NOAUTH Authentication required.";
+    /// A wrong user or password.
+    WRONG_PASSWORD = "WRONGPASS invalid username-password pair or user is disabled.";
+    /// `AUTH password` where no password is set.
+    NO_PASSWORD_SET = "ERR AUTH <password> called without any password configured for the default user. Are you sure your configuration is correct?";
+    /// `HELLO` with a non-numeric version.
+    PROTOCOL_NOT_INTEGER = "ERR Protocol version is not an integer or out of range";
+    /// `HELLO` with a version that does not exist.
+    UNSUPPORTED_PROTOCOL = "NOPROTO unsupported protocol version";
+    /// `HELLO` on a connection that has yet to authenticate, without `AUTH`.
+    HELLO_NO_AUTH = "NOAUTH HELLO must be called with the client already authenticated, otherwise the HELLO <proto> AUTH <user> <pass> option can be used to authenticate the client and select the RESP protocol version at the same time";
+    /// A client name that contains a space or control character.
+    BAD_CLIENT_NAME = "ERR Client names cannot contain spaces, newlines or special characters.";
+    /// Keys of different slots in one command, in a cluster of several shards.
+    CROSS_SLOT = "CROSSSLOT Keys in request don't hash to the same slot";
+    /// The slot has no owner, or no leader was elected in time. Nothing was executed; safe to
+    /// retry.
+    CLUSTER_DOWN = "CLUSTERDOWN The cluster is down";
+    /// Replica verification found that this node's state differs from its shard's.
+    DIVERGED = "CLUSTERDOWN This node has diverged from its shard and is being rebuilt";
+    /// Leadership was lost before the write reached any log, and the new leader is not known yet.
+    /// Nothing was executed: retry.
+    TRY_AGAIN = "TRYAGAIN The write was not accepted because the leader is changing";
+    /// Leadership or the quorum was lost while the write was in flight. It may have been executed
+    /// or may still be, so a client that retries must tolerate executing it twice.
+    OUTCOME_UNKNOWN = "ERR outcome unknown: leadership or quorum was lost while this write was being replicated";
+    /// Too many connections.
+    MAX_CLIENTS = "ERR max number of clients reached";
+    /// `CLUSTER …` with `cluster-enabled no`.
+    CLUSTER_DISABLED = "ERR This instance has cluster support disabled";
+    /// A non-loopback connection in protected mode.
+    PROTECTED = "DENIED Quoris is running in protected mode because protected mode is enabled and no password is set for the default user. In this mode connections are only accepted from the loopback interface. If you want to connect from external computers to Quoris you may adopt one of the following solutions: 1) Just disable protected mode sending the command 'CONFIG SET protected-mode no' from the loopback interface by connecting to Quoris from the same host the server is running, however MAKE SURE Quoris is not publicly accessible from internet if you do so. 2) Disable the protected mode by editing the configuration file, and setting the protected mode option to 'no', and then restarting the server. 3) If you started the server manually just for testing, restart it with the '--protected-mode no' option. 4) Setup a an authentication password for the default user. NOTE: You only need to do one of the above things in order for the server to start accepting connections from the outside.";
+    /// A command that needs the data while the node is still loading it.
+    LOADING = "LOADING Redis is loading the dataset in memory";
+    /// `SAVE` and `BGSAVE` while a snapshot is taken.
+    SAVING = "ERR Background save already in progress";
+    /// `BGREWRITEAOF` twice.
+    REWRITING = "ERR Background append only file rewriting already in progress";
+    /// `BGSAVE` during `BGREWRITEAOF`.
+    REWRITING_NOW = "ERR Another child process is active (AOF?): can't BGSAVE right now. Use BGSAVE SCHEDULE in order to schedule a BGSAVE whenever possible.";
+    /// `SAVE` when the snapshot cannot be written.
+    SAVE_FAILED = "ERR failed to write the snapshot, see the server log";
+    /// `MODULE LOAD` and related subcommands, which are always disabled.
+    NO_MODULES = "ERR MODULE command not allowed. If the enable-module-command option is set to \"local\", you can run it from a local connection, otherwise you need to set this option in the configuration file, and then restart the server.";
+    /// `REPLICAOF` or `SLAVEOF` on a node of a multi-node cluster.
+    REPLICAOF_IN_CLUSTER = "ERR REPLICAOF not allowed in cluster mode.";
+    /// `FAILOVER` with `cluster-enabled yes`.
+    FAILOVER_IN_CLUSTER = "ERR FAILOVER not allowed in cluster mode. Use CLUSTER FAILOVER command instead.";
+    /// `REPLICAOF` would replace existing data.
+    REPLICAOF_NOT_EMPTY = "ERR REPLICAOF requires an empty node: see FLUSHALL, FUNCTION FLUSH and cluster-cli \
+     import";
+    /// A write on a replica that cannot be redirected.
+    READ_ONLY = "READONLY You can't write against a read only replica.";
+    /// `ACL GENPASS` with a length out of range.
+    PASSWORD_BITS = "ERR ACL GENPASS argument must be the number of bits for the output password, a positive number up to 4096";
+    /// `ACL LOAD` and `ACL SAVE` without `aclfile`.
+    NO_ACL_FILE = "ERR This Redis instance is not configured to use an ACL file. You may want to specify users via the ACL SETUSER command and then issue a CONFIG REWRITE (assuming you have a Redis configuration file set) in order to store users in the Redis configuration.";
+    /// A writing script of a restricted user while a replica of the shard does not support that yet.
+    SCRIPT_ACL_UNSUPPORTED = "ERR scripts of a restricted user require all nodes of the shard to be reachable and \
+     running this release";
+    /// An ACL change while the topology group has no quorum. Nothing has changed.
+    ACL_NOT_COMMITTED = "CLUSTERDOWN the topology group cannot commit ACL changes at the moment";
+    /// An ACL change that may have been committed or may still be.
+    ACL_OUTCOME_UNKNOWN = "ERR it is not known whether the ACL change was committed";
+    /// `WAIT` and `WAITAOF` with a negative timeout.
+    NEGATIVE_TIMEOUT = "ERR timeout is negative";
+    /// A non-numeric timeout.
+    BAD_TIMEOUT = "ERR timeout is not an integer or out of range";
+    /// Sent to blocked clients when the node loses leadership and no new leader is known.
+    UNBLOCKED_BY_ROLE_CHANGE = "UNBLOCKED force unblock from blocking operation, instance state changed (master -> replica?)";
+    /// `CLIENT UNBLOCK … ERROR`.
+    UNBLOCKED_BY_CLIENT = "UNBLOCKED client unblocked via CLIENT UNBLOCK";
+    /// `CLIENT UNBLOCK` with an unknown reason.
+    BAD_UNBLOCK = "ERR CLIENT UNBLOCK reason should be TIMEOUT or ERROR";
+    /// `MULTI` after `MULTI`.
+    NESTED_MULTI = "ERR MULTI calls can not be nested";
+    /// `EXEC` without `MULTI`.
+    EXEC_WITHOUT_MULTI = "ERR EXEC without MULTI";
+    /// `DISCARD` without `MULTI`.
+    DISCARD_WITHOUT_MULTI = "ERR DISCARD without MULTI";
+    /// `WATCH` after `MULTI`.
+    WATCH_INSIDE_MULTI = "ERR WATCH inside MULTI is not allowed";
+    /// A command that may not be queued.
+    NO_MULTI = "ERR Command not allowed inside a transaction";
+    /// `EXEC` after a command was refused.
+    EXEC_ABORT = "EXECABORT Transaction discarded because of previous errors.";
+    /// A node command inside `EXEC` that would have to reply asynchronously.
+    NOT_IN_EXEC = "ERR This command cannot be part of a transaction";
+    /// `MONITOR` inside `EXEC`.
+    MONITOR_DENIED = "ERR MONITOR isn't allowed for DENY BLOCKING client";
+    /// `SSUBSCRIBE` inside `EXEC`. The other subscribe commands are allowed there.
+    SSUBSCRIBE_DENIED = "ERR SSUBSCRIBE isn't allowed for a DENY BLOCKING client";
+    /// A command while a script has exceeded the busy threshold.
+    BUSY_SCRIPT = "BUSY Redis is busy running a script. You can only call SCRIPT KILL or SHUTDOWN NOSAVE.";
+    /// A command while a function has exceeded the busy threshold.
+    BUSY_FUNCTION = "BUSY Redis is busy running a script. You can only call FUNCTION KILL or SHUTDOWN NOSAVE.";
+    /// A long read-only script was aborted because the node gained or lost leadership. Nothing was
+    /// changed; safe to retry.
+    SCRIPT_ABORTED = "TRYAGAIN The script was aborted because the leader is changing";
+    /// `DEBUG SET-DISABLE-DENY-SCRIPTS` on a follower.
+    DEBUG_ON_LEADER = "ERR this setting applies to the whole shard: set it on the shard's leader";
+    /// `CONFIG SET` with several directives that each have to be applied on their own.
+    CONFIG_NOT_COMBINABLE = "ERR CONFIG SET cannot combine port or bind, requirepass, and shard-wide directives in \
+     one call";
+    /// `SHUTDOWN ABORT` without a shutdown in progress.
+    NO_SHUTDOWN = "ERR No shutdown in progress.";
+}
+
+/// `EXECABORT …`: `EXEC` itself was refused.
+pub fn exec_aborted(error: &CommandError) -> CommandError {
+    let reason = error.as_str();
+    let reason = reason.strip_prefix("ERR ").unwrap_or(reason);
+    CommandError::text(format!("EXECABORT Transaction discarded because of: {reason}"))
+}
+
+/// `BUSY …`: a script or function has exceeded the busy threshold.
+pub fn busy(is_function: bool) -> CommandError {
+    if is_function { BUSY_FUNCTION } else { BUSY_SCRIPT }
+}
+
+/// `MOVED slot host:port`.
+pub fn moved(slot: u16, host: &str, port: u16) -> CommandError {
+    CommandError::text(format!("MOVED {slot} {host}:{port}"))
+}

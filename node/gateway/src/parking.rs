@@ -1,0 +1,236 @@
+//! Parks connections whose next request can be neither executed nor rejected yet.
+//!
+//! The request stays in the connection's input buffer and is dispatched again when the connection
+//! is unparked, so no request state is handed over or can be lost.
+
+use std::cell::{Cell, RefCell};
+use std::rc::Rc;
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::gateway::Gateway;
+use crate::session::{ParkReason, Session};
+
+/// Retry interval for requests that wait for a leader. They are also retried on every leadership
+/// change.
+const LEADER_POLL_INTERVAL: Duration = Duration::from_millis(25);
+
+/// Timeout of one lease renewal, after which the waiting requests check their own deadlines.
+const LEASE_RENEWAL_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Which commands `CLIENT PAUSE` suspends, and until when.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Pause {
+    #[default]
+    Off,
+    Writes(Instant),
+    All(Instant),
+}
+
+/// Parked sessions, by reason.
+#[derive(Default)]
+pub(crate) struct ParkedClients {
+    lease: RefCell<Vec<Rc<Session>>>,
+    is_renewing: Cell<bool>,
+    expiry: RefCell<Vec<Rc<Session>>>,
+    is_committing_time: Cell<bool>,
+    leaderless: RefCell<Vec<Rc<Session>>>,
+    is_polling_leader: Cell<bool>,
+    paused: RefCell<Vec<Rc<Session>>>,
+    in_flight: RefCell<Vec<Rc<Session>>>,
+    script: RefCell<Vec<Rc<Session>>>,
+    pause: Cell<Pause>,
+    /// Number of live [`WritePauseGuard`]s.
+    write_pauses: Cell<u32>,
+}
+
+impl ParkedClients {
+    /// Retries the requests that wait for a leader or a topology change.
+    pub(crate) fn resume_leaderless(&self) {
+        unpark_all(self.leaderless.take(), ParkReason::Leader);
+    }
+
+    /// Retries the requests that wait for a batch in flight.
+    pub(crate) fn resume_in_flight(&self) {
+        if !self.in_flight.borrow().is_empty() {
+            unpark_all(self.in_flight.take(), ParkReason::InFlight);
+        }
+    }
+
+    /// Retries the requests that wait for a script, which has ended or exceeded the busy threshold.
+    pub(crate) fn resume_after_script(&self) {
+        unpark_all(self.script.take(), ParkReason::Script);
+    }
+}
+
+/// See [`Gateway::pause_writes`].
+#[must_use = "writes resume when it is dropped"]
+pub(crate) struct WritePauseGuard<'a>(&'a ParkedClients);
+
+impl Drop for WritePauseGuard<'_> {
+    fn drop(&mut self) {
+        self.0.write_pauses.set(self.0.write_pauses.get() - 1);
+        unpark_all(self.0.paused.take(), ParkReason::Paused);
+    }
+}
+
+fn unpark_all(sessions: Vec<Rc<Session>>, from: ParkReason) {
+    for session in sessions {
+        if session.park_reason() == from {
+            session.unpark();
+        }
+    }
+}
+
+impl Gateway {
+    /// Parks a connection and, if necessary, starts the task that will unpark it.
+    pub(crate) fn park(self: &Rc<Self>, session: &Rc<Session>, reason: ParkReason) {
+        session.park_reason.set(reason);
+        let waiting = Rc::clone(session);
+        match reason {
+            ParkReason::Lease => {
+                self.parked.lease.borrow_mut().push(waiting);
+                if !self.parked.is_renewing.replace(true) {
+                    tokio::task::spawn_local(renew_lease(Rc::clone(self)));
+                }
+            }
+            ParkReason::Expiry => {
+                self.parked.expiry.borrow_mut().push(waiting);
+                if !self.parked.is_committing_time.replace(true) {
+                    tokio::task::spawn_local(commit_time(Rc::clone(self)));
+                }
+            }
+            ParkReason::Leader => {
+                self.parked.leaderless.borrow_mut().push(waiting);
+                if !self.parked.is_polling_leader.replace(true) {
+                    tokio::task::spawn_local(poll_for_leader(Rc::clone(self)));
+                }
+            }
+            ParkReason::Paused => self.parked.paused.borrow_mut().push(waiting),
+            ParkReason::InFlight => self.parked.in_flight.borrow_mut().push(waiting),
+            ParkReason::Script => self.parked.script.borrow_mut().push(waiting),
+            ParkReason::NotParked | ParkReason::Batch | ParkReason::AsyncCommand | ParkReason::Blocked => {}
+        }
+    }
+
+    /// `CLIENT PAUSE`. A new pause never shortens or weakens the current one.
+    pub fn pause(self: &Rc<Self>, pause: Pause) {
+        let until = |pause| match pause {
+            Pause::Off => None,
+            Pause::Writes(until) | Pause::All(until) => Some(until),
+        };
+        let current = self.current_pause();
+        let Some(end) = until(current).max(until(pause)) else { return };
+        let all = matches!(current, Pause::All(_)) || matches!(pause, Pause::All(_));
+        self.parked.pause.set(if all { Pause::All(end) } else { Pause::Writes(end) });
+        let gateway = Rc::downgrade(self);
+        tokio::task::spawn_local(async move {
+            tokio::time::sleep_until(end).await;
+            if let Some(gateway) = gateway.upgrade()
+                && gateway.current_pause() == Pause::Off
+            {
+                gateway.unpause();
+            }
+        });
+    }
+
+    /// `CLIENT UNPAUSE`.
+    pub fn unpause(&self) {
+        self.parked.pause.set(Pause::Off);
+        unpark_all(self.parked.paused.take(), ParkReason::Paused);
+    }
+
+    /// Pauses client writes until the returned guard is dropped.
+    pub(crate) fn pause_writes(&self) -> WritePauseGuard<'_> {
+        self.parked.write_pauses.set(self.parked.write_pauses.get() + 1);
+        WritePauseGuard(&self.parked)
+    }
+
+    /// Returns the pause in effect, or `Off` if it has expired.
+    pub fn current_pause(&self) -> Pause {
+        match self.parked.pause.get() {
+            Pause::Writes(end) | Pause::All(end) if Instant::now() >= end => Pause::Off,
+            pause => pause,
+        }
+    }
+
+    /// Whether a command must wait for a pause. `writes`: it appends to the log. `pauses_as_write`:
+    /// `CLIENT PAUSE WRITE` applies to it.
+    #[inline]
+    pub(crate) fn is_paused(&self, writes: bool, pauses_as_write: bool) -> bool {
+        let parked = &self.parked;
+        let is_off = parked.pause.get() == Pause::Off;
+        writes && parked.write_pauses.get() > 0 || !is_off && self.is_client_paused(pauses_as_write)
+    }
+
+    #[cold]
+    pub(crate) fn is_client_paused(&self, pauses_as_write: bool) -> bool {
+        match self.current_pause() {
+            Pause::Off => false,
+            Pause::Writes(_) => pauses_as_write,
+            Pause::All(_) => true,
+        }
+    }
+}
+
+/// Confirms leadership with one `ReadIndex` round for all connections that are waiting by then.
+async fn renew_lease(gateway: Rc<Gateway>) {
+    loop {
+        let waiting = gateway.parked.lease.take();
+        if waiting.is_empty() {
+            gateway.parked.is_renewing.set(false);
+            return;
+        }
+        let group = gateway.shard.group();
+        let renewed = matches!(timeout(LEASE_RENEWAL_TIMEOUT, group.renew_lease()).await, Ok(Ok(())));
+        for session in waiting {
+            if session.park_reason() != ParkReason::Lease {
+                continue;
+            }
+            if renewed {
+                session.read_index_confirmed.set(true);
+                session.unpark();
+            } else {
+                gateway.park(&session, ParkReason::Leader);
+            }
+        }
+    }
+}
+
+/// Commits the shard's time, with one entry for all connections that are waiting by then.
+async fn commit_time(gateway: Rc<Gateway>) {
+    loop {
+        let waiting = gateway.parked.expiry.take();
+        if waiting.is_empty() {
+            gateway.parked.is_committing_time.set(false);
+            return;
+        }
+        let limit = gateway.cluster().timing().leaderless_timeout();
+        let is_committed = timeout(limit, gateway.shard.commit_time()).await == Ok(true);
+        for session in waiting.iter().filter(|session| session.park_reason() == ParkReason::Expiry) {
+            if is_committed {
+                // The commit has also confirmed leadership.
+                session.read_index_confirmed.set(true);
+                session.time_committed.set(true);
+                session.unpark();
+            } else {
+                gateway.park(session, ParkReason::Leader);
+            }
+        }
+    }
+}
+
+/// Periodically retries requests that wait for a leader, so that they notice a new one or time out.
+async fn poll_for_leader(gateway: Rc<Gateway>) {
+    let mut raft_state = gateway.shard.group().watch();
+    while !gateway.parked.leaderless.borrow().is_empty() {
+        tokio::select! {
+            _ = raft_state.changed() => {}
+            () = sleep(LEADER_POLL_INTERVAL) => {}
+        }
+        gateway.parked.resume_leaderless();
+        tokio::task::yield_now().await;
+    }
+    gateway.parked.is_polling_leader.set(false);
+}

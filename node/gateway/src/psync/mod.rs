@@ -1,0 +1,184 @@
+//! Serves Redis replicas: redis-server, valkey-server and tools that replicate from this node with
+//! `PSYNC`.
+//!
+//! ```text
+//! replica                          node
+//! REPLCONF …, PSYNC ? -1   ──▶     starts a snapshot and buffers the stream from that point
+//!                          ◀──     +FULLRESYNC id offset, then the snapshot as an RDB file
+//!                          ◀──     the replication stream: commands, and periodic PINGs
+//! REPLCONF ACK offset      ──▶     every second
+//! PSYNC id offset          ──▶     after a reconnect: +CONTINUE if the backlog has the rest
+//! ```
+//!
+//! The engine emits the effects of each entry as commands, and this replication stream is identical
+//! on every replica of the shard. A Redis replica can therefore attach to any node, and can switch
+//! to another one with a partial resync, because each keeps the tail of the stream in its
+//! [`Backlog`]. The leader starts the stream when any node has a Redis replica, and ends it later
+//! ([`leader`]). All Redis replicas need a full resync when the shard gains or loses slots, and
+//! when a node's state is replaced.
+//!
+//! A replica is disconnected if it exceeds `client-output-buffer-limit replica` or is silent for
+//! `repl-timeout`.
+
+mod backlog;
+mod commands;
+mod leader;
+mod link;
+mod sync;
+
+use std::cell::{Cell, RefCell};
+use std::collections::VecDeque;
+use std::rc::Rc;
+use std::time::Duration;
+
+use quoris_engine::ReplicationStream;
+use tokio::time::Instant;
+
+use self::backlog::Backlog;
+pub(crate) use self::commands::COMMANDS;
+use self::leader::StreamLeader;
+pub(crate) use self::link::ReplicaLink;
+use self::sync::PendingSync;
+use crate::flush::enforce_output_limit;
+use crate::gateway::Gateway;
+use crate::session::Session;
+
+/// Cap on the in-memory backlog. `repl-backlog-size` also sizes the log on disk and may be larger.
+const BACKLOG_BYTES_MAX: u64 = 16 << 20;
+
+/// Number of per-second offset checkpoints that are kept.
+const CHECKPOINTS_MAX: usize = 60;
+
+/// The Redis replicas attached to this node.
+#[derive(Default)]
+pub(crate) struct PsyncState {
+    backlog: RefCell<Backlog>,
+    replicas: RefCell<Vec<Rc<Session>>>,
+    /// Replicas whose full resync has not started yet.
+    waiting: RefCell<Vec<PendingSync>>,
+    is_snapshotting: Cell<bool>,
+    /// The Raft term in the current replication ID.
+    term: Cell<u64>,
+    leader: StreamLeader,
+    /// Pairs of stream offset and applied log index, one per second, for translating offsets to
+    /// indexes.
+    checkpoints: RefCell<VecDeque<(u64, u64)>>,
+}
+
+impl PsyncState {
+    pub(crate) fn replicas(&self) -> Vec<Rc<Session>> {
+        self.replicas.borrow().clone()
+    }
+}
+
+impl Gateway {
+    /// Appends `bytes` to the backlog and sends them to all Redis replicas.
+    pub(crate) fn feed_replicas(&self, stream_bytes: &[u8]) {
+        let psync = &self.psync;
+        let term = self.shard.engine.borrow().replication_stream().map_or(0, ReplicationStream::term);
+        if psync.term.replace(term) != term {
+            self.disconnect_online_replicas();
+        }
+        if stream_bytes.is_empty() {
+            return;
+        }
+        psync.backlog.borrow_mut().push(stream_bytes);
+        for session in &*psync.replicas.borrow() {
+            let buffered_bytes = session.replica_link.borrow_mut().as_mut().map(|link| link.buffer_if_syncing(stream_bytes));
+            match buffered_bytes {
+                Some(0) => self.reply(session, |reply| reply.raw(stream_bytes)),
+                Some(bytes) => enforce_output_limit(self, session, bytes + session.output_bytes()),
+                None => {}
+            }
+        }
+    }
+
+    /// Makes replicas reconnect after a leader change, so that they learn the new replication ID before
+    /// they read the new leader's writes, as Redis does. Under the old ID, a later offset could also refer
+    /// to a lost log suffix, and the replica's next `PSYNC` would need a full resync.
+    #[cold]
+    fn disconnect_online_replicas(&self) {
+        self.psync.replicas.borrow_mut().retain(|session| {
+            let can_resume = session.replica_link.borrow().as_deref().is_some_and(ReplicaLink::expects_acks);
+            if can_resume {
+                session.kill();
+            }
+            !can_resume
+        });
+    }
+
+    /// Disconnects all Redis replicas and resets the backlog, because the stream started or ended
+    /// or the state was replaced.
+    pub(crate) fn restart_replicas(&self) {
+        let psync = &self.psync;
+        for session in psync.replicas.take() {
+            tracing::info!(client = session.id, "replica needs a full resync");
+            session.kill();
+        }
+        let end = self.shard.engine.borrow().replication_stream().map(|feed| feed.end);
+        *psync.backlog.borrow_mut() =
+            end.map_or_else(Backlog::default, |end| Backlog::new(self.backlog_bytes(), end));
+        psync.checkpoints.take();
+        psync.term.set(self.shard.engine.borrow().replication_stream().map_or(0, ReplicationStream::term));
+        self.update_message_forwarding();
+    }
+
+    /// Applies a changed `repl-backlog-size` to the PSYNC backlog.
+    pub(crate) fn resize_backlog(&self) {
+        self.psync.backlog.borrow_mut().resize(self.backlog_bytes());
+    }
+
+    fn backlog_bytes(&self) -> usize {
+        self.config.borrow().repl_backlog_size().min(BACKLOG_BYTES_MAX) as usize
+    }
+
+    /// Unregisters a closed connection if it was a Redis replica.
+    pub(crate) fn remove_replica(&self, session: &Rc<Session>) {
+        if session.replica_link.take().is_some() {
+            let mut replica_sessions = self.psync.replicas.borrow_mut();
+            replica_sessions.retain(|replica| replica.id != session.id);
+        }
+    }
+
+    /// Converts a replica's acknowledged offset to the log index that it has fully received.
+    pub(crate) fn index_at_replica(&self, link: &ReplicaLink) -> u64 {
+        if link.acknowledged >= self.psync.backlog.borrow().end() {
+            return self.applied_index();
+        }
+        let checkpoints = self.psync.checkpoints.borrow();
+        let reached = checkpoints.iter().rev().find(|(offset, _)| *offset <= link.acknowledged);
+        reached.map_or(0, |(_, index)| *index)
+    }
+
+    fn applied_index(&self) -> u64 {
+        self.shard.status().applied.map_or(0, |position| position.index)
+    }
+
+    /// Runs every second: maintains the stream, records a checkpoint and disconnects timed-out
+    /// replicas.
+    pub(crate) fn replication_cron(&self) {
+        let psync = &self.psync;
+        let has_replicas =
+            !psync.replicas.borrow().is_empty() || !psync.waiting.borrow().is_empty();
+        self.cluster().set_has_redis_replicas(has_replicas);
+        self.maintain_stream();
+        if psync.replicas.borrow().is_empty() {
+            return;
+        }
+        let mut checkpoints = psync.checkpoints.borrow_mut();
+        if checkpoints.len() == CHECKPOINTS_MAX {
+            checkpoints.pop_front();
+        }
+        checkpoints.push_back((psync.backlog.borrow().end(), self.applied_index()));
+        let (timeout, now_ms) =
+            (self.config.borrow().repl_timeout(), self.shard.unix_ms(Instant::now()));
+        for session in &*psync.replicas.borrow() {
+            let idle = Duration::from_millis(now_ms.saturating_sub(session.active_ms.get()));
+            let has_timed_out = |link: &ReplicaLink| link.expects_acks() && idle > timeout;
+            if session.replica_link.borrow().as_deref().is_some_and(has_timed_out) {
+                tracing::warn!(client = session.id, "closing a replica after repl-timeout");
+                session.kill();
+            }
+        }
+    }
+}

@@ -1,0 +1,232 @@
+//! Full and partial resynchronization of Redis replicas.
+
+use std::rc::{Rc, Weak};
+use std::time::Duration;
+
+use quoris_engine::{CommandError, ReplicationStream, Result, ResyncStatus};
+use quoris_resp::encode_command;
+use quoris_shard::ResyncSnapshot;
+use tokio::sync::oneshot;
+use tokio::task::yield_now;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::link::ReplicaState;
+use crate::gateway::Gateway;
+use crate::session::Session;
+
+/// Size of one chunk of the RDB file.
+const CHUNK_BYTES: usize = 1 << 18;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
+
+/// Interval of the keepalive newlines while a replica waits for its snapshot. Also how long a
+/// resync waits for this node to catch up with a replica that is ahead.
+const SYNC_WAIT: Duration = Duration::from_secs(1);
+
+const FAILED: CommandError =
+    CommandError::fixed("ERR Failed to create the snapshot for a full resync, see the node's log");
+
+/// Makes the replica retry.
+const NO_LEADER: CommandError = CommandError::fixed(
+    "NOMASTERLINK This node is behind the replica, and its shard has no leader",
+);
+
+/// Makes the replica retry during a rolling upgrade from a release without `PSYNC` support.
+const UPGRADE_PENDING: CommandError = CommandError::fixed(
+    "NOMASTERLINK This shard accepts replicas once all its nodes run the new release",
+);
+
+/// A replica waiting for the snapshot of its full resync.
+pub(super) struct PendingSync {
+    session: Weak<Session>,
+    snapshot: oneshot::Sender<SyncSnapshot>,
+}
+
+impl PendingSync {
+    fn is_rdb_only(&self) -> bool {
+        let session = self.session.upgrade();
+        session.is_some_and(|it| it.replica_link.borrow().as_ref().is_some_and(|link| link.rdb_only))
+    }
+}
+
+/// A finished snapshot and the stream position at which it started.
+#[derive(Clone)]
+struct SyncSnapshot {
+    copied: Rc<ResyncSnapshot>,
+    /// `None` if there is no stream, which an `rdb-only` client does not need.
+    stream: Option<ReplicationStream>,
+}
+
+impl Gateway {
+    fn register_replica(&self, session: &Rc<Session>, state: ReplicaState) {
+        session.replica_link.borrow_mut().get_or_insert_default().state = state;
+        let mut replicas = self.psync.replicas.borrow_mut();
+        if replicas.iter().all(|replica| replica.id != session.id) {
+            replicas.push(Rc::clone(session));
+        }
+    }
+
+    fn replication_stream(&self) -> Option<ReplicationStream> {
+        self.shard.engine.borrow().replication_stream().cloned()
+    }
+}
+
+/// Handles `PSYNC` for a replica that has `received` bytes of the stream `id`. Falls back to a full
+/// resync if a partial one is impossible.
+pub(super) async fn resync(
+    gateway: Rc<Gateway>,
+    session: Rc<Session>,
+    (id, received): (Vec<u8>, u64),
+) -> Result {
+    session.replica_link.borrow_mut().get_or_insert_default().uses_psync = true;
+    let started = Instant::now();
+    loop {
+        match gateway.replication_stream().map(|stream| stream.resync_status(&id, received)) {
+            Some(ResyncStatus::Resumable(id)) => {
+                let Some(rest) = gateway.psync.backlog.borrow().read_from(received) else { break };
+                tracing::info!(client = session.id, backlog_bytes = rest.len(), "accepted a partial resync");
+                gateway.reply(&session, |reply| {
+                    reply.simple(&format!("CONTINUE {id}"));
+                    reply.raw(&rest);
+                });
+                gateway.register_replica(&session, ReplicaState::Online);
+                return Ok(());
+            }
+            // This node has not yet applied entries that the replica got from another node.
+            Some(ResyncStatus::Ahead) if started.elapsed() < SYNC_WAIT => sleep(POLL_INTERVAL).await,
+            Some(ResyncStatus::Ahead)
+                if gateway.shard.try_group().is_none_or(|it| it.leader().is_none()) =>
+            {
+                return Err(NO_LEADER);
+            }
+            _ => break,
+        }
+    }
+    full_resync(gateway, session).await
+}
+
+/// Sends a snapshot, followed by the stream from that point on.
+pub(super) async fn full_resync(gateway: Rc<Gateway>, session: Rc<Session>) -> Result {
+    let (rdb_only, started) =
+        (session.replica_link.borrow().as_ref().is_some_and(|link| link.rdb_only), Instant::now());
+    // Nodes that have just connected may not have reported their engine versions yet.
+    while !rdb_only && !gateway.supports_stream() {
+        if started.elapsed() >= SYNC_WAIT {
+            return Err(UPGRADE_PENDING);
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+    let (sender, mut receiver) = oneshot::channel();
+    gateway.psync.waiting.borrow_mut().push(PendingSync { session: Rc::downgrade(&session), snapshot: sender });
+    if !gateway.psync.is_snapshotting.replace(true) {
+        tokio::task::spawn_local(take_snapshots(Rc::clone(&gateway)));
+    }
+    let snapshot = loop {
+        match timeout(SYNC_WAIT, &mut receiver).await {
+            Ok(snapshot) => break snapshot.map_err(|_| FAILED)?,
+            Err(_) => gateway.reply(&session, |reply| reply.raw(b"\n")),
+        }
+    };
+    let SyncSnapshot { copied, stream: feed } = snapshot;
+    let uses_psync = session.replica_link.borrow().as_ref().ok_or(FAILED)?.uses_psync;
+    if uses_psync {
+        // The commands that follow the snapshot count toward the offset, so start that much
+        // earlier.
+        let since = feed.as_ref().map_or(0, |stream| stream.end);
+        let id = feed.map_or_else(|| "0".repeat(40), |stream| stream.id(since));
+        let offset = since.saturating_sub(copied.trailing_commands.len() as u64);
+        gateway.reply(&session, |reply| reply.simple(&format!("FULLRESYNC {id} {offset}")));
+    }
+    send(&gateway, &session, &copied).await?;
+    if rdb_only {
+        session.close_after_reply();
+        return Ok(());
+    }
+    let buffered = {
+        let mut link = session.replica_link.borrow_mut();
+        let link = link.as_mut().ok_or(FAILED)?;
+        let ReplicaState::FullSync { buffered: held } = std::mem::replace(&mut link.state, ReplicaState::Online) else {
+            return Err(FAILED);
+        };
+        held
+    };
+    tracing::info!(client = session.id, buffered_bytes = buffered.len(), "sent the snapshot for a full resync");
+    gateway.reply(&session, |reply| {
+        reply.raw(&copied.trailing_commands);
+        reply.raw(&buffered);
+    });
+    Ok(())
+}
+
+/// Sends the RDB file, at the pace at which the replica reads it.
+async fn send(gateway: &Gateway, session: &Rc<Session>, copied: &ResyncSnapshot) -> Result {
+    let (group, len) = (gateway.shard.group(), copied.file.file_bytes());
+    gateway.reply(session, |reply| reply.raw(format!("${len}\r\n").as_bytes()));
+    let mut position = 0;
+    while position < len {
+        let chunk = group.read_snapshot(copied.file.clone(), position, CHUNK_BYTES).await;
+        let chunk = chunk.map_err(|error| {
+            tracing::error!(error = %error, "failed to read the snapshot for a full resync");
+            session.kill();
+            FAILED
+        })?;
+        position += chunk.len() as u64;
+        gateway.reply(session, |reply| reply.raw(&chunk));
+        // The connection task polls this future again once the chunk is sent.
+        yield_now().await;
+        while session.output_bytes() > 0 && !session.is_write_blocked() {
+            sleep(Duration::from_millis(1)).await;
+        }
+    }
+    Ok(())
+}
+
+/// Takes snapshots while replicas are waiting. All replicas that are waiting at the start of one
+/// share it.
+async fn take_snapshots(gateway: Rc<Gateway>) {
+    loop {
+        gateway.psync.waiting.borrow_mut().retain(|one| !one.snapshot.is_closed());
+        if gateway.psync.waiting.borrow().is_empty() {
+            break;
+        }
+        // A replica needs the stream to be active; an `rdb-only` client does not.
+        if gateway.replication_stream().is_none()
+            && !gateway.psync.waiting.borrow().iter().any(PendingSync::is_rdb_only)
+        {
+            gateway.cluster().set_has_redis_replicas(true);
+            gateway.maintain_stream();
+            sleep(POLL_INTERVAL).await;
+            continue;
+        }
+        if !gateway.shard.begin_full_resync() {
+            sleep(POLL_INTERVAL).await;
+            continue;
+        }
+        let stream = gateway.replication_stream();
+        let mut waiting = gateway.psync.waiting.take();
+        if stream.is_none() {
+            let (files, others) = waiting.into_iter().partition(PendingSync::is_rdb_only);
+            waiting = files;
+            gateway.psync.waiting.borrow_mut().extend::<Vec<_>>(others);
+        }
+        for one in waiting.iter().filter(|one| !one.is_rdb_only()) {
+            if let Some(session) = one.session.upgrade() {
+                gateway.register_replica(&session, ReplicaState::default());
+            }
+        }
+        match gateway.shard.write_full_resync().await {
+            Ok(mut copied) => {
+                // The stream continues in the database that it had selected.
+                if let Some(db) = stream.as_ref().and_then(|stream| stream.db) {
+                    let number = db.to_string();
+                    let words = [&b"SELECT"[..], number.as_bytes()];
+                    encode_command(&mut copied.trailing_commands, words.into_iter());
+                }
+                let snapshot = SyncSnapshot { copied: Rc::new(copied), stream };
+                waiting.into_iter().for_each(|one| drop(one.snapshot.send(snapshot.clone())));
+            }
+            Err(error) => tracing::error!(error = %error, "failed to create the snapshot for a full resync"),
+        }
+    }
+    gateway.psync.is_snapshotting.set(false);
+}

@@ -1,0 +1,226 @@
+//! Hooks for the commands that scripts call. They are counted and monitored like the client's own,
+//! and read-only scripts can also call node commands.
+//!
+//! Reading the clock twice would add a tenth to the cost of a short call. Only one cheap call is
+//! therefore timed, and the script's following cheap calls are assumed to take as long.
+
+use std::cell::{Cell, RefCell};
+use std::rc::{Rc, Weak};
+use std::time::Duration;
+
+use quoris_engine::scripting::{ScriptHooks, MEMORY_LIMIT_MAX, rejections};
+use quoris_engine::spec::Flags;
+use quoris_engine::{Args, CommandError, Result, Run};
+use quoris_resp::Writer;
+use quoris_shard::Shard;
+use tokio::time::Instant;
+
+use crate::gateway::Gateway;
+use crate::observe::{ExecutedCommand, Source};
+use crate::registry::{NodeCx, Outcome};
+use crate::node_error;
+use crate::session::Session;
+
+/// Number of cheap calls that share one measurement.
+const GROUP_SIZE: usize = 16;
+
+/// The node's script hooks. Only one script runs at a time.
+pub(crate) struct NodeScriptHooks {
+    /// Dangling for an engine outside a node.
+    shard: Weak<Shard>,
+    script: RefCell<Option<Script>>,
+    reply_info: Cell<ScriptReplyInfo>,
+}
+
+impl NodeScriptHooks {
+    pub(super) fn new(shard: Weak<Shard>) -> Self {
+        NodeScriptHooks { shard, script: RefCell::default(), reply_info: Cell::default() }
+    }
+}
+
+/// Error accounting for a script's reply.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct ScriptReplyInfo {
+    /// The reply is or contains an error.
+    has_error: bool,
+    /// The error has already been counted.
+    is_counted: bool,
+}
+
+/// The running script's client and call timing.
+struct Script {
+    gateway: Rc<Gateway>,
+    session: Rc<Session>,
+    /// Registry index of the command being called.
+    number: Option<u16>,
+    /// Start of that call, if it is timed.
+    since: Option<Instant>,
+    /// The measured duration that is attributed to each cheap call.
+    each: Duration,
+    cheap: [u16; GROUP_SIZE],
+    len: usize,
+}
+
+impl Script {
+    /// Records the accumulated cheap calls in the statistics.
+    fn flush(&mut self) {
+        for run in self.cheap[..self.len].chunk_by(|one, next| one == next) {
+            self.gateway.stats.record_calls(run[0], run.len() as u64, self.each * run.len() as u32);
+        }
+        self.len = 0;
+    }
+}
+
+impl Gateway {
+    /// Attaches the hooks to a script that `session` is starting.
+    pub(crate) fn enter_script(self: &Rc<Self>, session: &Rc<Session>) {
+        let hooks = &self.scripts.hooks;
+        hooks.reply_info.take();
+        *hooks.script.borrow_mut() = Some(Script {
+            gateway: Rc::clone(self),
+            session: Rc::clone(session),
+            number: None,
+            since: None,
+            each: Duration::ZERO,
+            cheap: [0; GROUP_SIZE],
+            len: 0,
+        });
+    }
+
+    /// Detaches the hooks after the script has ended.
+    pub(crate) fn exit_script(&self) -> ScriptReplyInfo {
+        let hooks = &self.scripts.hooks;
+        if let Some(mut script) = hooks.script.take() {
+            script.flush();
+        }
+        hooks.reply_info.take()
+    }
+
+    /// Counts a script's failure and error reply, unless the error was already counted.
+    pub(crate) fn count_script(&self, number: u16, result: &Result, reply_info: ScriptReplyInfo) {
+        if result.is_err() || reply_info.has_error {
+            self.stats.record_failed(number);
+        }
+        if let Err(error) = result
+            && !reply_info.is_counted
+        {
+            self.count_error(error);
+        }
+    }
+}
+
+impl ScriptHooks for NodeScriptHooks {
+    fn script_memory_limit(&self) -> usize {
+        self.shard.upgrade().map_or(MEMORY_LIMIT_MAX, |shard| shard.script_memory_limit())
+    }
+
+    fn is_observing(&self) -> bool {
+        self.script.borrow().is_some()
+    }
+
+    fn before_command(&self, args: &Args<'_>, _: u16) {
+        let Some(script) = &mut *self.script.borrow_mut() else { return };
+        let entry = script.gateway.registry.find(args);
+        script.number = entry.map(|entry| entry.number);
+        let reuses_timing = script.len > 0
+            && entry.is_some_and(|entry| entry.is_cheap)
+            && !script.gateway.instruments.times_each();
+        script.since = (!reuses_timing).then(Instant::now);
+    }
+
+    fn after_command(&self, args: &Args<'_>, db: u16, result: &Result) {
+        let mut guard = self.script.borrow_mut();
+        let Some(script) = &mut *guard else { return };
+        let Some(number) = script.number else {
+            drop(guard);
+            return if let Err(error) = result {
+                self.on_rejected(args, error)
+            };
+        };
+        let gateway = Rc::clone(&script.gateway);
+        let entry = gateway.registry.entry(number);
+        let time = script.since.map(|since| since.elapsed());
+        if entry.is_cheap && !gateway.instruments.times_each() {
+            script.each = time.unwrap_or(script.each);
+            script.cheap[script.len] = number;
+            script.len += 1;
+            if script.len == GROUP_SIZE {
+                script.flush();
+            }
+        } else {
+            gateway.stats.record_calls(number, 1, time.unwrap_or_default());
+        }
+        if let Err(error) = result {
+            gateway.stats.record_failed(number);
+            gateway.count_error(error);
+        }
+        if gateway.instruments.wants(time) {
+            let session = Rc::clone(&script.session);
+            drop(guard);
+            let executed = ExecutedCommand { session: &session, entry, args: *args, db, time };
+            gateway.record_command(&executed, Source::Script);
+        }
+    }
+
+    fn on_rejected(&self, args: &Args<'_>, error: &CommandError) {
+        let Some(script) = &*self.script.borrow() else { return };
+        let registry = &script.gateway.registry;
+        let number = match registry.find(args) {
+            Some(entry) => Some(entry.number),
+            None => registry.lookup_error(args).1,
+        };
+        if let Some(number) = number {
+            script.gateway.stats.record_rejected(number);
+        }
+        script.gateway.count_error(error);
+        script.gateway.log_denied_script_call(&script.session, args, error);
+    }
+
+    fn on_error_reply(&self, error: &str, is_known: bool) {
+        self.reply_info.set(ScriptReplyInfo { has_error: true, is_counted: true });
+        if let Some(script) = &*self.script.borrow()
+            && !is_known
+        {
+            script.gateway.stats.record_error(error.split(' ').next().unwrap_or_default());
+        }
+    }
+
+    fn run(&self, args: Args<'_>, db: u16, reply: &mut Writer<'_>) -> Result {
+        let guard = self.script.borrow();
+        let script = guard.as_ref().ok_or(rejections::NOT_ALLOWED)?;
+        let (gateway, session) = (Rc::clone(&script.gateway), Rc::clone(&script.session));
+        drop(guard);
+        let Some(entry) = gateway.registry.find(&args) else {
+            let (error, _) = gateway.registry.lookup_error(&args);
+            let is_arity = error.as_str().contains("wrong number of arguments");
+            return Err(if is_arity { rejections::ARITY } else { rejections::UNKNOWN });
+        };
+        let engine = gateway.shard.engine.borrow();
+        // These would change how the client's replies are delivered.
+        let changes_client =
+            entry.has(Flags::PUBSUB) || matches!(entry.command.spec.name, "monitor" | "multi");
+        if entry.has(Flags::NOSCRIPT) && (changes_client || !engine.settings().scripts_call_all) {
+            return Err(rejections::NOT_ALLOWED);
+        }
+        if let (Run::Read(_), None) = (entry.command.run, entry.handler) {
+            let at = gateway.read_at(&session, entry, db, gateway.shard.now_ms());
+            return engine.read(at, entry.command, args, reply);
+        }
+        drop(engine);
+        let handler = entry.handler.ok_or(rejections::NOT_ALLOWED)?;
+        // As in a transaction, commands must not block.
+        let (was_in_exec, mark) = (session.in_exec.replace(true), reply.mark());
+        let outcome = handler(&mut NodeCx { gateway: &gateway, session: &session }, args, reply);
+        session.in_exec.set(was_in_exec);
+        match outcome? {
+            Outcome::Done | Outcome::Pushed => {
+                // Some commands, such as `CLIENT REPLY OFF`, write no reply.
+                if reply.mark() == mark {
+                    reply.null();
+                }
+                Ok(())
+            }
+            Outcome::Close | Outcome::Async(_) | Outcome::Write(_) => Err(node_error::NOT_IN_EXEC),
+        }
+    }
+}

@@ -1,0 +1,43 @@
+//! Runs a node command inside a transaction.
+
+use std::rc::Rc;
+
+use quoris_engine::Args;
+use quoris_resp::Writer;
+
+use crate::gateway::Gateway;
+use crate::registry::{CommandEntry, NodeCx, Outcome};
+use crate::node_error;
+use crate::session::Session;
+
+/// Runs the command and appends its reply. The engine must not be borrowed.
+///
+/// A command that replies asynchronously or needs its own log entry cannot be atomic with the
+/// transaction, and is rejected.
+pub(crate) fn run_node(
+    gateway: &Rc<Gateway>,
+    session: &Rc<Session>,
+    entry: &CommandEntry,
+    args: Args<'_>,
+    output: &mut Vec<u8>,
+) {
+    let reply_start = output.len();
+    let Some(handler) = entry.handler else { return };
+    session.last_command.set(Some(entry.number));
+    let was_in_exec = session.in_exec.replace(true);
+    let mut reply =
+        Writer::new(output, session.protocol.get()).with_limit(gateway.shard.output_bytes_max());
+    let outcome = handler(&mut NodeCx { gateway, session }, args, &mut reply);
+    session.in_exec.set(was_in_exec);
+    let error = match outcome {
+        _ if reply.is_truncated() => quoris_engine::error::REPLY_TOO_LARGE,
+        Ok(Outcome::Done | Outcome::Pushed) => return,
+        Ok(Outcome::Close) => return session.close_after_reply(),
+        Ok(Outcome::Async(_) | Outcome::Write(_)) => node_error::NOT_IN_EXEC,
+        Err(error) => error,
+    };
+    output.truncate(reply_start);
+    Writer::new(output, session.protocol.get()).error(error.as_str());
+    gateway.stats.record_failed(entry.number);
+    gateway.count_error(&error);
+}

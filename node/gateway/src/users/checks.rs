@@ -1,0 +1,153 @@
+//! ACL checks for commands, and the logging of denials.
+
+use std::rc::Rc;
+
+use quoris_engine::acl::Denial;
+use quoris_engine::scripting::{Caller, DENIED};
+use quoris_engine::{Args, CommandError};
+
+use super::log::{Context, Reason, Record};
+use crate::blocking::UnblockReason;
+use crate::commands::client::describe;
+use crate::gateway::Gateway;
+use crate::registry::CommandEntry;
+use crate::session::Session;
+
+/// The error prefix for a queued command that is no longer allowed at `EXEC`.
+const SINCE_QUEUED: &str = "NOPERM ACLs rules changed between the moment the transaction was \
+                            accumulated and the EXEC call. This command is no longer allowed for \
+                            the following reason: ";
+
+/// An ACL denial and its error reply.
+pub(crate) struct AclError {
+    denial: Denial,
+    pub(crate) error: CommandError,
+}
+
+impl Session {
+    /// Checks the command options that access keys other than the ones it names.
+    ///
+    /// # Errors
+    /// Fails if the user may not use such an option.
+    pub(crate) fn check_options(&self, entry: &CommandEntry, args: &Args<'_>) -> quoris_engine::Result {
+        let Some(user) = self.user() else { return Ok(()) };
+        user.permissions.check_pattern_options((entry.number, entry.command), args)
+    }
+
+    /// Returns the user that this client's scripts run as, or `None` if it is unrestricted.
+    pub(crate) fn caller(&self) -> Option<Rc<Caller>> {
+        let user = self.user().filter(|user| !user.script_permissions.is_unlimited())?;
+        Some(Rc::new(Caller { name: user.name.clone(), permissions: Rc::clone(&user.script_permissions) }))
+    }
+}
+
+impl Gateway {
+    /// Checks whether a client may run a command.
+    ///
+    /// # Errors
+    /// Fails if the command, or one of its keys or channels, is denied.
+    pub(crate) fn check_permissions(
+        &self,
+        session: &Session,
+        entry: &CommandEntry,
+        args: &Args<'_>,
+    ) -> Result<(), AclError> {
+        let Some(user) = session.user() else { return Ok(()) };
+        let checked = user.permissions.check((entry.number, entry.command), args);
+        checked.map_err(|denial| {
+            let listed = &self.registry.catalogue().entries()[usize::from(entry.number)];
+            let text = format!("NOPERM {}", denial.explain(&user.name, listed));
+            AclError { denial, error: CommandError::text(text) }
+        })
+    }
+
+    /// Returns the error that replaces the reply of a queued command that the client may no longer
+    /// run.
+    pub(crate) fn denial_in_exec(
+        &self,
+        session: &Session,
+        entry: &CommandEntry,
+        args: &Args<'_>,
+    ) -> Option<CommandError> {
+        if session.acl_unrestricted.get() {
+            return None;
+        }
+        let Err(acl_error) = self.check_permissions(session, entry, args) else {
+            return session.check_options(entry, args).err();
+        };
+        self.log_denied_command(session, entry, args, &acl_error, Context::Multi);
+        let reason = match acl_error.denial {
+            Denial::Command => "no permission to execute the command or subcommand",
+            Denial::Key(_) => "no permission to touch the specified keys",
+            Denial::Channel(_) => {
+                "no permission to access one of the channels used as arguments to the command"
+            }
+        };
+        Some(CommandError::text(format!("{SINCE_QUEUED}{reason}")))
+    }
+
+    /// Logs a denied command.
+    pub(crate) fn log_denied_command(
+        &self,
+        session: &Session,
+        entry: &CommandEntry,
+        args: &Args<'_>,
+        acl_error: &AclError,
+        context: Context,
+    ) {
+        let (reason, object) = match acl_error.denial {
+            Denial::Command => (Reason::Command, entry.full_name().into_bytes()),
+            Denial::Key(at) => (Reason::Key, args[at].to_vec()),
+            Denial::Channel(at) => (Reason::Channel, args[at].to_vec()),
+        };
+        self.log_denial(session, reason, context, (object, session.user_name()));
+    }
+
+    /// Logs a script's call if `error` is an ACL denial.
+    pub(crate) fn log_denied_script_call(
+        &self,
+        session: &Session,
+        args: &Args<'_>,
+        error: &CommandError,
+    ) {
+        if !error.as_str().starts_with(DENIED) {
+            return;
+        }
+        let Some(entry) = self.registry.find(args) else { return };
+        if let Err(acl_error) = self.check_permissions(session, entry, args) {
+            self.log_denied_command(session, entry, args, &acl_error, Context::Lua);
+        }
+    }
+
+    /// Counts a denial and adds it to the ACL log.
+    pub(crate) fn log_denial(
+        &self,
+        session: &Session,
+        reason: Reason,
+        context: Context,
+        (object, user): (Vec<u8>, Vec<u8>),
+    ) {
+        let denied = &self.stats.denied[reason as usize];
+        denied.set(denied.get() + 1);
+        let (limit, now_ms) = (self.config.borrow().acllog_max_len(), self.clock.unix_ms());
+        let client = describe(self, session);
+        let (id, count, created_ms, updated_ms) = (0, 1, now_ms, now_ms);
+        let record =
+            Record { id, count, reason, context, object, user, client, created_ms, updated_ms };
+        self.users.log.add(record, limit);
+    }
+
+    /// Unblocks, with an error, the clients that may no longer run their blocked command.
+    pub(super) fn unblock_denied_clients(&self) {
+        self.unblock_clients(|session, waiter| {
+            if session.acl_unrestricted.get() {
+                return None;
+            }
+            let entry = self.registry.entry(waiter.number);
+            let checked = self.check_permissions(session, entry, &waiter.args());
+            let acl_error = checked.err()?;
+            self.log_denied_command(session, entry, &waiter.args(), &acl_error, Context::TopLevel);
+            Some(UnblockReason::Error(acl_error.error))
+        });
+    }
+}

@@ -1,0 +1,93 @@
+//! Loads users from this node's configuration: `user` and `role` directives or `aclfile`, and
+//! `requirepass`.
+
+use std::path::Path;
+use std::rc::Rc;
+
+use quoris_config::{Config, PrincipalKind, ConfiguredUser};
+use quoris_engine::acl::{CommandCatalog, has_whitespace};
+
+use super::table::AclTable;
+use super::user::{DEFAULT, RuleContext, User, RuleError};
+
+/// Invalid users, roles or `rename-command` directives, which prevent the node from starting.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub struct AclConfigError(pub(crate) String);
+
+/// Appended to the list of errors in an ACL file.
+const UNCHANGED: &str =
+    "WARNING: ACL errors detected, no change to the previously active ACL rules was performed";
+
+/// Returns the configured users and roles, always including the default user.
+pub(super) fn read(config: &Config, catalogue: &CommandCatalog) -> Result<AclTable, AclConfigError> {
+    let context = RuleContext::new(catalogue, config.acl_pubsub_default());
+    let mut table = match config.aclfile() {
+        None => AclTable::default(),
+        Some(path) if config.users().is_empty() => read_file(path, context).map_err(AclConfigError)?,
+        Some(_) => {
+            return Err(AclConfigError(
+                "users are defined both in the configuration and in aclfile: use only one of \
+                 them".to_owned(),
+            ));
+        }
+    };
+    for ConfiguredUser { principal_kind: holder, name, rules } in config.users() {
+        let rules = rules.iter().map(String::as_bytes);
+        table.add((*holder, name.as_bytes()), rules, context).map_err(|rule_error| {
+            AclConfigError(format!("{} {name}: {}", holder.keyword(), rule_error.explain(*holder)))
+        })?;
+    }
+    table.check_roles().map_err(AclConfigError)?;
+    let password = config.requirepass().map(|password| [b">", password.as_bytes()].concat());
+    let default = User::initial_default(context).with(password.as_deref(), context);
+    let default = default.expect("every password is valid");
+    table.users.entry(DEFAULT.to_vec()).or_insert(Rc::new(default));
+    Ok(table)
+}
+
+/// Reads a file of lines that begin with `user` or `role`, as `ACL SAVE` writes them.
+///
+/// # Errors
+/// Returns all errors in the file, in Redis's format.
+pub(crate) fn read_file(path: &Path, context: RuleContext<'_>) -> Result<AclTable, String> {
+    let file = path.display();
+    let text = std::fs::read(path)
+        .map_err(|error| format!("Error loading ACLs, opening file '{file}': {error}"))?;
+    let mut table = AclTable::default();
+    let lines = text.split(|byte| *byte == b'\n').zip(1..);
+    let mut errors: String = lines
+        .filter_map(|(line, number)| read_line(&mut table, line, (path, number), context).err())
+        .collect();
+    errors.extend(table.check_roles().err().map(|problem| format!("{file}: {problem}. ")));
+    if errors.is_empty() { Ok(table) } else { Err(errors + UNCHANGED) }
+}
+
+fn read_line(
+    table: &mut AclTable,
+    line: &[u8],
+    (path, number): (&Path, usize),
+    context: RuleContext<'_>,
+) -> Result<(), String> {
+    let location = format!("{}:{number}", path.display());
+    let mut words = line.trim_ascii().split(|byte| *byte == b' ').filter(|word| !word.is_empty());
+    let Some(first) = words.next() else { return Ok(()) };
+    let (Some(holder), Some(name)) = (PrincipalKind::from_keyword(first), words.next()) else {
+        return Err(format!("{location} should start with user keyword followed by the username. "));
+    };
+    let shown = String::from_utf8_lossy(name);
+    if has_whitespace(name) {
+        return Err(format!("'{location}: username '{shown}' contains invalid characters. "));
+    }
+    if table.has((holder, name)) {
+        return Err(format!(
+            "WARNING: Duplicate {} '{shown}' found on line {number}. ",
+            holder.keyword()
+        ));
+    }
+    table.add((holder, name), words, context).map_err(|rule_error| match rule_error {
+        RuleError::Unmatched(_) => format!("{location}: Unmatched parenthesis in selector definition."),
+        RuleError::Rule(_, cause) => format!("{location}: {cause}. "),
+        RuleError::Name(error) => format!("{location}: {error}. "),
+    })
+}

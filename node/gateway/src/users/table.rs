@@ -1,0 +1,104 @@
+//! A table of users and roles, and their representation in ACL files and in the topology's user
+//! record.
+
+use std::collections::BTreeMap;
+use std::rc::Rc;
+
+use quoris_config::PrincipalKind;
+use quoris_engine::acl::RuleFormat;
+use quoris_topology::ByteString;
+
+use super::role::{Role, Roles};
+use super::user::{RuleContext, User, RuleError};
+
+/// Prefix that distinguishes roles from users in the user record. User names cannot contain spaces.
+const ROLE_IN_RECORD: &[u8] = b"role ";
+
+/// The kind and name of a user or role.
+pub(crate) type Name<'a> = (PrincipalKind, &'a [u8]);
+
+/// Users and roles.
+#[derive(Clone, Default)]
+pub(crate) struct AclTable {
+    pub(crate) users: BTreeMap<Vec<u8>, Rc<User>>,
+    pub(crate) roles: Roles,
+}
+
+impl AclTable {
+    /// Creates a table with only these entries.
+    pub(crate) fn of(user: Option<User>, roles: Vec<Role>) -> Self {
+        AclTable {
+            users: user.into_iter().map(|user| (user.name.clone(), Rc::new(user))).collect(),
+            roles: roles.into_iter().map(|role| (role.name.clone(), role)).collect(),
+        }
+    }
+
+    pub(crate) fn has(&self, (holder, name): Name<'_>) -> bool {
+        match holder {
+            PrincipalKind::User => self.users.contains_key(name),
+            PrincipalKind::Role => self.roles.contains_key(name),
+        }
+    }
+
+    /// Creates or replaces a user or role from `rules`.
+    pub(super) fn add<'a>(
+        &mut self,
+        (holder, name): Name<'_>,
+        rules: impl IntoIterator<Item = &'a [u8]>,
+        context: RuleContext<'_>,
+    ) -> Result<(), RuleError> {
+        if holder == PrincipalKind::User {
+            self.users.insert(name.to_vec(), Rc::new(User::new(name, context).with(rules, context)?));
+        } else {
+            self.roles.insert(name.to_vec(), Role::new(name, context)?.with(rules, context)?);
+        }
+        Ok(())
+    }
+
+    pub(super) fn remove(&mut self, (holder, name): Name<'_>) {
+        match holder {
+            PrincipalKind::User => drop(self.users.remove(name)),
+            PrincipalKind::Role => drop(self.roles.remove(name)),
+        }
+    }
+
+    /// Returns every entry with its rules, roles first.
+    pub(crate) fn describe(&self, wording: RuleFormat) -> impl Iterator<Item = (Name<'_>, Vec<u8>)> {
+        let (roles, users) = (self.roles.values(), self.users.values());
+        roles
+            .map(move |role| ((PrincipalKind::Role, &role.name[..]), role.permissions.describe(wording)))
+            .chain(users.map(move |user| ((PrincipalKind::User, &user.name[..]), user.describe(wording))))
+    }
+
+    /// Returns every entry as a line of an ACL file.
+    pub(crate) fn lines(&self, wording: RuleFormat) -> Vec<Vec<u8>> {
+        let all = self.describe(wording);
+        all.map(|((holder, name), rules)| [holder.keyword().as_bytes(), name, &rules].join(&b' '))
+            .collect()
+    }
+
+    /// Returns the names of the users that have `role`.
+    pub(crate) fn users_with(&self, role: &[u8]) -> Vec<&[u8]> {
+        let users = self.users.values().filter(|user| user.roles.iter().any(|name| name == role));
+        users.map(|user| &user.name[..]).collect()
+    }
+
+    /// Fails if a user has a role that is not in the table.
+    pub(super) fn check_roles(&self) -> Result<(), String> {
+        self.users.values().try_for_each(|user| {
+            user.roles_among(&self.roles).map(drop).map_err(|error| {
+                format!("user {}: {}", user.name.escape_ascii(), error.explain(PrincipalKind::User))
+            })
+        })
+    }
+}
+
+/// Returns an entry's key in the user record.
+pub(super) fn record_key((holder, name): Name<'_>) -> ByteString {
+    ByteString([if holder == PrincipalKind::Role { ROLE_IN_RECORD } else { b"" }, name].concat())
+}
+
+/// The inverse of [`record_key`].
+pub(super) fn parse_record_key(text: &ByteString) -> Name<'_> {
+    text.0.strip_prefix(ROLE_IN_RECORD).map_or((PrincipalKind::User, &text.0), |name| (PrincipalKind::Role, name))
+}

@@ -1,0 +1,93 @@
+//! The Lua count hook, which runs every [`HOOK_PERIOD`] instructions. It charges the budget, lets a
+//! fiber yield, and collects garbage in a dedicated interpreter.
+
+use std::cell::{Cell, RefCell};
+use std::rc::Rc;
+
+use mlua::{Error, HookTriggers, Lua, Result, VmState};
+
+use crate::interpreter::script_location;
+use crate::meter::{Meter, HOOK_PERIOD};
+use crate::fiber::FiberControl;
+
+/// How many bytes a script may allocate in total before allocations are charged as steps. A script
+/// that gets this far runs in a dedicated interpreter on every replica, whatever the shared one
+/// already contained.
+const UNCHARGED_BYTES: usize = 256 << 20;
+
+/// The state of one interpreter's count hook.
+pub(crate) struct InstructionHook {
+    meter: Rc<Meter>,
+    fiber_control: RefCell<Option<Rc<FiberControl>>>,
+    /// The memory usage that triggers the next garbage collection.
+    collect_at: Cell<usize>,
+    /// The memory usage at the previous hook call.
+    last_used_bytes: Cell<usize>,
+    /// The total growth in memory usage during this script.
+    allocated: Cell<usize>,
+}
+
+impl InstructionHook {
+    pub(crate) fn new(meter: &Rc<Meter>) -> Self {
+        InstructionHook {
+            meter: Rc::clone(meter),
+            fiber_control: RefCell::default(),
+            collect_at: Cell::new(usize::MAX),
+            last_used_bytes: Cell::new(0),
+            allocated: Cell::new(0),
+        }
+    }
+
+    /// Installs the hook. The instruction count is reset for each script by
+    /// [`Invoker::reset_hook_count`](crate::invoke::Invoker::reset_hook_count).
+    pub(crate) fn install(self: &Rc<Self>, lua: &Lua) -> Result<()> {
+        let hook = Rc::clone(self);
+        let triggers = HookTriggers::new().every_nth_instruction(HOOK_PERIOD);
+        lua.set_global_hook(triggers, move |lua, _| hook.on_period(lua))
+    }
+
+    /// Resets the state for a new script. `used_bytes` is the interpreter's current memory usage.
+    pub(crate) fn begin(&self, control: Option<Rc<FiberControl>>, used_bytes: usize) {
+        self.fiber_control.replace(control);
+        self.collect_at.set(self.collect_threshold());
+        self.last_used_bytes.set(used_bytes);
+        self.allocated.set(0);
+    }
+
+    fn on_period(&self, lua: &Lua) -> Result<VmState> {
+        // Clone the handle so that no `RefCell` borrow is held while the fiber is suspended.
+        let control = self.fiber_control.borrow().clone();
+        if control.is_some_and(|control| control.tick(HOOK_PERIOD.into())) {
+            self.meter.kill(script_location(lua, 0));
+        }
+        if self.meter.charge(HOOK_PERIOD.into()) {
+            return Err(Error::runtime("budget"));
+        }
+        if self.meter.is_dedicated {
+            self.account_memory(lua)?;
+        }
+        Ok(VmState::Continue)
+    }
+
+    /// Heap size in bytes below which a script's own interpreter collects no garbage.
+    fn collect_threshold(&self) -> usize {
+        self.meter.memory_limit.get() / 2
+    }
+
+    /// Charges for allocations and collects garbage. Only valid in a dedicated interpreter, whose
+    /// memory usage is deterministic.
+    fn account_memory(&self, lua: &Lua) -> Result<()> {
+        let grown = lua.used_memory().saturating_sub(self.last_used_bytes.get());
+        self.allocated.set(self.allocated.get() + grown);
+        if self.allocated.get() > UNCHARGED_BYTES {
+            self.meter.charge_bytes(grown);
+        }
+        if lua.used_memory() > self.collect_at.get() {
+            lua.gc_collect()?;
+            lua.gc_stop();
+            self.collect_at.set(self.collect_threshold().max(lua.used_memory() * 2));
+        }
+        self.last_used_bytes.set(lua.used_memory());
+        Ok(())
+    }
+}

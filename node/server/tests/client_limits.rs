@@ -1,0 +1,117 @@
+//! Connection storms, slow clients and client memory limits.
+
+mod support;
+
+use std::rc::Rc;
+
+use support::{Client, with_node};
+
+/// Returns an incomplete `SET` request with `bytes` bytes of its value.
+fn incomplete_request(bytes: usize) -> Vec<u8> {
+    let mut request = b"*3\r\n$3\r\nSET\r\n$1\r\na\r\n$9000000\r\n".to_vec();
+    request.resize(request.len() + bytes, b'x');
+    request
+}
+
+#[test]
+fn reconnect_storm_is_served() {
+    with_node(&[], async |gateway| {
+        for _ in 0..2 {
+            let arriving: Vec<_> = (0..400)
+                .map(|_| {
+                    let gateway = Rc::clone(&gateway);
+                    tokio::task::spawn_local(async move {
+                        let mut client = Client::connect(&gateway).await;
+                        client.assert_reply("PING", "+PONG\r\n").await;
+                        client
+                    })
+                })
+                .collect();
+            let mut served = Vec::new();
+            for client in arriving {
+                served.push(client.await.expect("a reply"));
+            }
+            // Disconnect all clients at once.
+            drop(served);
+        }
+    });
+}
+
+#[test]
+fn incomplete_requests_do_not_block_other_clients() {
+    with_node(&[], async |gateway| {
+        let mut slow = Vec::new();
+        for request in [&b""[..], b"*", b"*2\r\n$3\r\nGET\r\n$5\r\nab", b"PIN"] {
+            let mut client = Client::connect(&gateway).await;
+            client.send(request).await;
+            slow.push(client);
+        }
+        let mut other = Client::connect(&gateway).await;
+        other.assert_reply("SET a 1", "+OK\r\n").await;
+        slow[3].assert_reply("G", "+PONG\r\n").await;
+    });
+}
+
+#[test]
+fn maxmemory_clients_evicts_largest_client() {
+    with_node(&["--maxmemory-clients", "1mb"], async |gateway| {
+        let mut modest = Client::connect(&gateway).await;
+        modest.assert_reply("PING", "+PONG\r\n").await;
+        let mut greedy = Client::connect(&gateway).await;
+        greedy.try_send(&incomplete_request(2 << 20)).await;
+        assert_eq!(greedy.read_to_end().await, "");
+        modest.assert_reply("PING", "+PONG\r\n").await;
+        assert_eq!(gateway.stats.evicted_clients.get(), 1);
+
+        // CLIENT NO-EVICT exempts a client from the limit.
+        modest.assert_reply("CLIENT NO-EVICT on", "+OK\r\n").await;
+        modest.assert_reply(&format!("SET a {}", "x".repeat(40_000)), "+OK\r\n").await;
+        let value = "x".repeat(2 << 20);
+        modest
+            .send(
+                format!("*3\r\n$3\r\nSET\r\n$1\r\na\r\n${}\r\n{value}\r\n", value.len()).as_bytes(),
+            )
+            .await;
+        modest.expect("+OK\r\n").await;
+        assert_eq!(gateway.stats.evicted_clients.get(), 1);
+    });
+}
+
+#[test]
+fn lowering_maxmemory_clients_evicts_immediately() {
+    with_node(&[], async |gateway| {
+        let mut greedy = Client::connect(&gateway).await;
+        greedy.send(&incomplete_request(1 << 20)).await;
+        let mut modest = Client::connect(&gateway).await;
+        while gateway.sessions.list()[0].input_bytes() < 1 << 20 {
+            modest.assert_reply("PING", "+PONG\r\n").await;
+        }
+        modest.assert_reply("CONFIG SET maxmemory-clients 500kb", "+OK\r\n").await;
+        assert_eq!(greedy.read_to_end().await, "");
+        modest
+            .assert_reply(
+                "CONFIG GET maxmemory-clients",
+                "*2\r\n$17\r\nmaxmemory-clients\r\n$6\r\n512000\r\n",
+            )
+            .await;
+    });
+}
+
+#[test]
+fn oversized_pipeline_output_closes_connection() {
+    let limits =
+        [["--maxmemory-clients", "20mb"], ["--client-output-buffer-limit", "normal 20mb 0 0"]];
+    for limit in limits {
+        with_node(&limit, async |gateway| {
+            let mut client = Client::connect(&gateway).await;
+            client.assert_reply(&format!("SET a {}", "x".repeat(60_000)), "+OK\r\n").await;
+            // Reads pipelined after a write are answered in the same batch.
+            let mut greedy = Client::connect(&gateway).await;
+            greedy.send(format!("SET b 1\r\n{}", "GET a\r\n".repeat(5_000)).as_bytes()).await;
+            assert_eq!(greedy.read_to_end().await, "");
+            client.assert_reply("GET b", "$1\r\n1\r\n").await;
+            let stats = &gateway.stats;
+            assert_eq!(stats.evicted_clients.get() + stats.closed_for_output.get(), 1, "{limit:?}");
+        });
+    }
+}

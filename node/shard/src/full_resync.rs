@@ -1,0 +1,111 @@
+//! Writes the RDB file for the full resync of a Redis replica; see `quoris_engine`'s `propagation`
+//! module.
+//!
+//! The file is written to disk incrementally, like a snapshot. The traversal of the keyspace
+//! therefore ends regardless of how slowly the replica reads. No snapshot can start until then.
+
+use std::io;
+use std::time::Duration;
+
+use quoris_storage::SnapshotFile;
+use tokio::task::yield_now;
+use tokio::time::sleep;
+
+use crate::Shard;
+use crate::budget::BackgroundTask;
+
+const COPY: BackgroundTask = BackgroundTask::new("copy", 10_000);
+
+/// Size of one write to the disk.
+const CHUNK_BYTES: usize = 1 << 18;
+
+/// Pause between chunks, in which clients are served.
+const CHUNK_PAUSE: Duration = Duration::from_millis(1);
+
+/// A point-in-time copy of the state for a full resync.
+#[derive(Debug)]
+pub struct ResyncSnapshot {
+    /// An RDB file.
+    pub file: SnapshotFile,
+    /// Commands to send after the file.
+    pub trailing_commands: Vec<u8>,
+}
+
+/// Result of one step of writing the file.
+enum Step {
+    More,
+    Complete,
+    /// The engine is borrowed. Retry later.
+    Busy,
+    /// The whole state was replaced.
+    Replaced,
+}
+
+impl Shard {
+    pub(crate) fn is_writing_full_resync(&self) -> bool {
+        self.is_writing_full_resync.get()
+    }
+
+    /// Fixes the point in time of a full resync. Returns false if one cannot start now. Otherwise
+    /// [`Shard::write_full_resync`] must be called next.
+    pub fn begin_full_resync(&self) -> bool {
+        // A paused script borrows the engine.
+        let Ok(mut engine) = self.engine.try_borrow_mut() else { return false };
+        if engine.is_digesting() {
+            self.verifier.expedite();
+            return false;
+        }
+        if engine.is_writing_snapshot() || self.verifier.has_diverged() || self.is_recovering() {
+            return false;
+        }
+        engine.begin_full_resync(self.frontend().options().compresses_snapshots);
+        self.is_writing_full_resync.set(true);
+        true
+    }
+
+    /// Writes the file that [`Shard::begin_full_resync`] started. The future must run to
+    /// completion, even if the result is no longer needed.
+    ///
+    /// # Errors
+    /// Returns an error if a write fails or the state is replaced meanwhile.
+    pub async fn write_full_resync(&self) -> io::Result<ResyncSnapshot> {
+        let mut writer = self.group().begin_export().await;
+        let (mut chunk, mut trailing_commands) = (Vec::with_capacity(CHUNK_BYTES * 5 / 4), Vec::new());
+        let outcome = loop {
+            let step = self.step_full_resync(&mut chunk, &mut trailing_commands);
+            let is_done = matches!(step, Step::Complete | Step::Replaced);
+            if is_done || chunk.len() >= CHUNK_BYTES {
+                // The traversal must run to its end even after a write error.
+                if let Ok(open) = &mut writer
+                    && let Err(error) = open.write(&mut chunk).await
+                {
+                    writer = Err(error);
+                }
+                chunk.clear();
+                sleep(CHUNK_PAUSE).await;
+            }
+            match step {
+                Step::More => yield_now().await,
+                Step::Busy => sleep(CHUNK_PAUSE).await,
+                Step::Complete => break Ok(()),
+                Step::Replaced => break Err(io::Error::other("the state has been replaced")),
+            }
+        };
+        self.is_writing_full_resync.set(false);
+        outcome?;
+        Ok(ResyncSnapshot { file: writer?.finish().await?, trailing_commands })
+    }
+
+    fn step_full_resync(&self, chunk: &mut Vec<u8>, trailing_commands: &mut Vec<u8>) -> Step {
+        let Ok(mut engine) = self.engine.try_borrow_mut() else { return Step::Busy };
+        if !engine.is_writing_snapshot() {
+            return Step::Replaced;
+        }
+        let before = chunk.len();
+        self.step(&COPY, |work| {
+            let has_more = engine.write_full_resync(chunk, trailing_commands);
+            work.charge_bytes(chunk.len() - before);
+            if has_more { Step::More } else { Step::Complete }
+        })
+    }
+}

@@ -1,0 +1,147 @@
+//! Commits a client's change of functions to the topology group.
+
+use std::future::pending;
+
+use bytes::Bytes;
+use quoris_consensus::ProposeError;
+use quoris_engine::functions::FunctionPlan;
+use quoris_engine::{Args, CommandError, Result};
+use quoris_resp::encode_command;
+use quoris_topology::codec::CHANGE_BYTES_MAX;
+use quoris_topology::{Change, Functions, ByteString};
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep, timeout_at};
+
+use crate::Shard;
+use crate::tags::FUNCTIONS;
+
+const NO_AGREEMENT: CommandError = CommandError::fixed(
+    "CLUSTERDOWN the topology group cannot commit a change of functions now",
+);
+const UNKNOWN: CommandError = CommandError::fixed(
+    "ERR the outcome of the change of functions is unknown",
+);
+
+/// Executes the `FUNCTION` command in `args` across the cluster. `wait_for_scripts` completes when
+/// no script is paused, or fails at the given deadline.
+///
+/// # Errors
+/// Returns the command's own error, or an error if the topology group does not commit the change in
+/// time.
+pub async fn change_functions(
+    shard: &Shard,
+    args: &Args<'_>,
+    wait_for_scripts: impl AsyncFn(Instant) -> Result,
+) -> Result<FunctionPlan> {
+    let timing = shard.cluster().timing();
+    let deadline = Instant::now() + timing.quorum_timeout();
+    loop {
+        let caught_up = wait_until(shard, deadline, has_newest);
+        if !caught_up.await {
+            return Err(NO_AGREEMENT);
+        }
+        wait_for_scripts(deadline).await?;
+        let mut plan = shard.engine.borrow().plan_functions(args)?;
+        let Some(sources) = plan.sources.take() else {
+            record_requested(shard, &plan.requested).await;
+            return Ok(plan);
+        };
+        let version = shard.cluster().topology().function_version() + 1;
+        if propose_libraries(shard, version, sources, deadline).await? {
+            wait_until(shard, Instant::now() + timing.rpc_timeout(), |shard| {
+                is_everywhere(shard, version)
+            })
+            .await;
+            return Ok(plan);
+        }
+        // Wait for the concurrent change to reach this node.
+        wait_until(shard, deadline, |shard| {
+            shard.cluster().topology().function_version() >= version
+        })
+        .await;
+    }
+}
+
+/// Proposes `sources` as this version of the cluster's libraries. Returns false if a different
+/// record has that version.
+pub(super) async fn propose_libraries(
+    shard: &Shard,
+    version: u64,
+    sources: Vec<Vec<u8>>,
+    deadline: Instant,
+) -> Result<bool> {
+    let cluster = shard.cluster();
+    let origin = cluster.formation().shard().id;
+    let libraries = sources.into_iter().map(ByteString).collect();
+    let change = Change::SetFunctions(Functions { version, origin, libraries });
+    let bytes = change.encode().len();
+    if bytes > CHANGE_BYTES_MAX {
+        return Err(CommandError::text(format!(
+            "ERR the libraries of a cluster are limited to {CHANGE_BYTES_MAX} bytes in total, \
+             not {bytes}"
+        )));
+    }
+    let (mut is_in_doubt, mut backoff) = (false, cluster.retry_backoff());
+    loop {
+        // Retrying is safe, because the change is idempotent.
+        match cluster.propose(&change).await {
+            Ok(()) => return Ok(true),
+            Err(ProposeError::Refused(_)) => return Ok(false),
+            Err(ProposeError::NotAppended { .. }) => {}
+            Err(ProposeError::Unknown) => is_in_doubt = true,
+        }
+        if Instant::now() >= deadline {
+            return Err(if is_in_doubt { UNKNOWN } else { NO_AGREEMENT });
+        }
+        sleep(backoff.next_delay()).await;
+    }
+}
+
+/// Records in the shard's log that clients have requested these libraries on this shard too, which
+/// affects the replies to later requests. Best effort: the entry may be lost.
+async fn record_requested(shard: &Shard, names: &[Vec<u8>]) {
+    if names.is_empty() || !shard.group().is_leader() {
+        return;
+    }
+    let mut payload = Vec::new();
+    let argv = std::iter::once(&b"quoris.asked"[..]).chain(names.iter().map(Vec::as_slice));
+    encode_command(&mut payload, argv.collect::<Vec<_>>().into_iter());
+    shard.propose(FUNCTIONS, Bytes::from(payload));
+    let is_noted = |shard: &Shard| shard.engine.borrow().are_function_requests_recorded(names);
+    wait_until(shard, Instant::now() + shard.cluster().timing().rpc_timeout(), is_noted).await;
+}
+
+/// Whether this shard has the latest version of the libraries known to this node.
+fn has_newest(shard: &Shard) -> bool {
+    shard.engine.borrow().function_version() == shard.cluster().topology().function_version()
+}
+
+/// Whether every shard has installed at least this version.
+fn is_everywhere(shard: &Shard, version: u64) -> bool {
+    let topology = shard.cluster().topology();
+    let has = |shard: &quoris_topology::Shard| shard.function_version >= version;
+    topology.shards().iter().all(|shard| has(shard) || shard.members.is_empty())
+        && shard.engine.borrow().function_version() >= version
+}
+
+/// Waits for a condition on the topology or on this shard's functions. Returns false if it does not
+/// hold by `deadline`.
+async fn wait_until(shard: &Shard, deadline: Instant, condition: impl Fn(&Shard) -> bool) -> bool {
+    let (mut topology_changes, mut function_changes) = (shard.cluster().changes(), shard.function_changes.changes());
+    let wait = async {
+        while !condition(shard) {
+            tokio::select! {
+                () = changed(&mut topology_changes) => {}
+                () = changed(&mut function_changes) => {}
+            }
+        }
+    };
+    timeout_at(deadline, wait).await.is_ok()
+}
+
+/// Waits for a change. Never completes if the sender is dropped.
+pub(super) async fn changed(what: &mut watch::Receiver<()>) {
+    if what.changed().await.is_err() {
+        pending::<()>().await;
+    }
+}

@@ -1,0 +1,144 @@
+//! The leader's task that installs the cluster's function libraries in its shard and reports the
+//! installed version to the topology group.
+
+use std::rc::Rc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use quoris_resp::encode_command;
+use quoris_topology::{Change, Functions};
+use tokio::time::{Instant, sleep};
+
+use super::propose::{changed, propose_libraries};
+use crate::Shard;
+use crate::tags::FUNCTIONS;
+
+/// Initial delay before an unfinished action is retried, because a proposal can be lost.
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The next action of the task.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum SyncAction {
+    None,
+    /// The shard lacks the latest version.
+    Install,
+    /// The shard has this version, but the topology does not record that yet.
+    Report(u64),
+    /// The shard has functions from before the cluster had several shards, and there is no record
+    /// yet.
+    Publish,
+}
+
+/// Runs until dropped.
+pub(crate) async fn run(shard: Rc<Shard>) {
+    let mut raft_state = shard.group().watch();
+    let (mut topology_changes, mut function_changes) = (shard.cluster().changes(), shard.function_changes.changes());
+    let mut backoff = shard.cluster().backoff(RETRY_INTERVAL, RETRY_INTERVAL * 4);
+    loop {
+        let action = next_action(&shard);
+        match action {
+            SyncAction::None => backoff.reset(),
+            SyncAction::Install => install(&shard).await,
+            SyncAction::Report(version) => report(&shard, version).await,
+            SyncAction::Publish => publish(&shard).await,
+        }
+        let delay = if action == SyncAction::None { RETRY_INTERVAL } else { backoff.next_delay() };
+        tokio::select! {
+            gone = raft_state.changed() => if gone.is_err() { return },
+            () = changed(&mut topology_changes) => {}
+            () = changed(&mut function_changes) => {}
+            () = sleep(delay), if action != SyncAction::None => {}
+        }
+    }
+}
+
+fn next_action(shard: &Shard) -> SyncAction {
+    if !shard.group().is_leader() {
+        return SyncAction::None;
+    }
+    let engine = shard.engine.borrow();
+    let (cluster, here) = (shard.cluster(), engine.function_version());
+    let topology = cluster.topology();
+    let newest = topology.function_version();
+    if newest > here {
+        return SyncAction::Install;
+    }
+    let reported = topology.shard(cluster.formation().shard().id).map(|shard| shard.function_version);
+    match reported {
+        // The shard's log can be ahead of this node's copy of the topology.
+        Some(reported) if reported < here.min(newest) => SyncAction::Report(here.min(newest)),
+        Some(_) if newest == 0 && !cluster.is_single_shard() => {
+            if engine.function_sources().is_empty() { SyncAction::None } else { SyncAction::Publish }
+        }
+        _ => SyncAction::None,
+    }
+}
+
+/// Proposes the newest record to the shard.
+async fn install(shard: &Shard) {
+    // The installed version is known only after the log has been applied.
+    if shard.group().renew_lease().await.is_err() {
+        return;
+    }
+    let topology = shard.cluster().topology();
+    let Some(functions) = topology.functions() else { return };
+    if functions.version <= shard.engine.borrow().function_version() {
+        return;
+    }
+    let is_ours = functions.origin == shard.cluster().formation().shard().id;
+    shard.propose(FUNCTIONS, entry(functions, is_ours));
+}
+
+/// Builds the entry that installs `functions` in a shard.
+fn entry(functions: &Functions, is_ours: bool) -> Bytes {
+    let version = functions.version.to_string();
+    let origin: &[u8] = if is_ours { b"ours" } else { b"theirs" };
+    let mut args = vec![&b"quoris.functions"[..], version.as_bytes(), origin];
+    args.extend(functions.libraries.iter().map(|source| source.0.as_slice()));
+    let mut payload = Vec::new();
+    encode_command(&mut payload, args.into_iter());
+    payload.into()
+}
+
+/// Reports the installed version to the topology group.
+async fn report(shard: &Shard, version: u64) {
+    let cluster = shard.cluster();
+    let change = Change::FollowFunctions { shard: cluster.formation().shard().id, version };
+    if let Err(error) = cluster.propose(&change).await {
+        tracing::debug!(?error, "failed to report the function version to the topology group");
+    }
+}
+
+/// Publishes this shard's libraries as the cluster's first record.
+async fn publish(shard: &Shard) {
+    if shard.group().renew_lease().await.is_err() {
+        return;
+    }
+    let sources = shard.engine.borrow().function_sources();
+    if let Err(error) = propose_libraries(shard, 1, sources, Instant::now() + RETRY_INTERVAL).await {
+        tracing::warn!(%error, "failed to publish this shard's functions to the cluster");
+    }
+}
+
+/// Logs an error if an install entry was applied without bringing the shard up to date.
+pub(crate) fn applied(shard: &Shard, tag: Option<u64>) {
+    let newest = shard.cluster().topology().function_version();
+    if tag == Some(FUNCTIONS) && shard.engine.borrow().function_version() < newest {
+        tracing::error!(version = newest, "failed to load the cluster's function libraries");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quoris_topology::{ShardId, ByteString};
+
+    use super::*;
+
+    #[test]
+    fn install_entry_encodes_version_origin_and_sources() {
+        let libraries = vec![ByteString(b"#!lua name=a\n\xff".to_vec())];
+        let functions = Functions { version: 7, origin: ShardId::new([1; 20]), libraries };
+        let expected = b"*4\r\n$16\r\nquoris.functions\r\n$1\r\n7\r\n$6\r\ntheirs\r\n$14\r\n#!lua name=a\n\xff\r\n";
+        assert_eq!(entry(&functions, false), &expected[..]);
+    }
+}

@@ -1,0 +1,302 @@
+//! Parses the AOF of Redis or Valkey: a manifest that lists a base file and the incremental files
+//! to replay after it.
+//!
+//! ```text
+//! appendonlydir/appendonly.aof.manifest     file appendonly.aof.1.base.rdb seq 1 type b
+//!                                           file appendonly.aof.1.incr.aof seq 1 type i
+//! ```
+
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+
+use quoris_engine::spec::Flags;
+use quoris_engine::{Args, Engine, REPLAY, Run, SLOT_COUNT};
+use quoris_resp::{Limits, Parsed, RequestParser, encode_command, parse_i64, split_words};
+
+/// Commands that a master propagates although they change no data.
+const NO_EFFECT: [&[u8]; 4] = [b"ping", b"replconf", b"publish", b"spublish"];
+
+/// The parts of a multi-part AOF.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(super) struct AofParts {
+    pub(super) base: Option<PathBuf>,
+    /// The incremental files, in order.
+    pub(super) incremental: Vec<PathBuf>,
+}
+
+impl AofParts {
+    /// Parses a manifest whose files are in `dir`.
+    pub(super) fn parse(text: &[u8], dir: &Path) -> Result<AofParts, String> {
+        let Some(lines) = text.strip_suffix(b"\n") else {
+            return Err("the manifest is truncated: its last line is incomplete".into());
+        };
+        let (mut files, mut last) = (AofParts::default(), 0);
+        for line in lines.split(|byte| *byte == b'\n').filter(|line| !line.starts_with(b"#")) {
+            let invalid = |what: &str| format!("{what}: {}", line.escape_ascii());
+            let (mut spans, mut bytes) = (Vec::new(), Vec::new());
+            split_words(line, &mut spans, &mut bytes).map_err(|error| error.to_string())?;
+            let argv: Vec<&[u8]> = spans.iter().map(|span| span.of(&bytes)).collect();
+            // Since Redis 8.0, replication offsets may follow.
+            let [b"file", name, b"seq", number, b"type", kind, ..] = argv[..] else {
+                return Err(invalid("invalid manifest line"));
+            };
+            if name.contains(&b'/') {
+                return Err(invalid("a file in another directory"));
+            }
+            let path = dir.join(String::from_utf8_lossy(name).into_owned());
+            match kind {
+                b"b" if files.base.is_some() => return Err(invalid("a second base file")),
+                b"b" => files.base = Some(path),
+                b"i" => {
+                    let number = parse_i64(number).filter(|number| *number > last);
+                    last = number.ok_or_else(|| invalid("incremental file out of sequence"))?;
+                    files.incremental.push(path);
+                }
+                // History files, which Redis was about to delete.
+                b"h" => {}
+                _ => return Err(invalid("unknown file type")),
+            }
+        }
+        if files == AofParts::default() {
+            return Err("the manifest lists no files".into());
+        }
+        Ok(files)
+    }
+}
+
+/// Splits a stream of commands into payloads that contain only complete commands and transactions.
+#[derive(Debug, Default)]
+pub(super) struct CommandSplitter {
+    /// The database selected at `position`.
+    db: u16,
+    /// The highest database selected so far.
+    pub(super) db_max: u16,
+    /// Bytes of an incomplete command or transaction.
+    pub(super) rest: Vec<u8>,
+    /// Offset of `rest` in the file or stream.
+    pub(super) position: u64,
+}
+
+impl CommandSplitter {
+    /// For the rest of a file or stream from `position` on, where `db` is selected.
+    pub(super) fn at(position: u64, db: u16) -> CommandSplitter {
+        CommandSplitter { position, db, db_max: db, ..CommandSplitter::default() }
+    }
+
+    /// Consumes the next bytes and returns the commands that they complete as an entry payload.
+    /// Commands that `engine` does not know are rejected, because they would stop every replica
+    /// that applies the entry.
+    pub(super) fn feed(&mut self, bytes: &[u8], engine: &Engine) -> Result<Vec<u8>, String> {
+        self.rest.extend_from_slice(bytes);
+        let limits = Limits { bulk_bytes_max: u32::MAX, ..Limits::default() };
+        let mut payload = Vec::new();
+        encode_command(&mut payload, [REPLAY].into_iter());
+        let number = self.db.to_string();
+        encode_command(&mut payload, [&b"SELECT"[..], number.as_bytes()].into_iter());
+        let (mut at, mut db, mut in_transaction) = (0, self.db, false);
+        // Lengths of the input and of the payload up to the last complete command or transaction.
+        let (mut ended, mut complete_len) = (0, payload.len());
+        let (mut spans, mut argv) = (Vec::new(), Vec::new());
+        loop {
+            let rest = &self.rest[at..];
+            let invalid = |what: &str| format!("byte {}: {what}", self.position + at as u64);
+            let consumed = match rest.first() {
+                None => break,
+                // A timestamp annotation.
+                Some(b'#') => match rest.iter().position(|byte| *byte == b'\n') {
+                    Some(end) => end + 1,
+                    None => break,
+                },
+                Some(b'*') => {
+                    let parsed =
+                        RequestParser::default().next(rest, &limits, &mut spans, &mut argv);
+                    let consumed = match parsed.map_err(|error| invalid(&error.to_string()))? {
+                        Parsed::Command { consumed } => consumed,
+                        Parsed::Incomplete => break,
+                        _ => return Err(invalid("an empty command")),
+                    };
+                    let args = Args::new(rest, &spans);
+                    let name = args[0].to_ascii_lowercase();
+                    match &name[..] {
+                        b"multi" if in_transaction => return Err(invalid("MULTI inside a transaction")),
+                        b"exec" if !in_transaction => return Err(invalid("EXEC without MULTI")),
+                        b"multi" | b"exec" => {
+                            in_transaction = !in_transaction;
+                            payload.extend_from_slice(&rest[..consumed]);
+                        }
+                        b"select" => {
+                            db = number_at(&args, 1)
+                                .ok_or_else(|| invalid("invalid database number"))?;
+                            self.db_max = self.db_max.max(db);
+                            payload.extend_from_slice(&rest[..consumed]);
+                        }
+                        _ => translate(&name, &args, &rest[..consumed], engine, &mut payload)
+                            .ok_or_else(|| {
+                                let name = String::from_utf8_lossy(&args[0]);
+                                invalid(&format!("an unknown command, \"{name:.64}\""))
+                            })?,
+                    }
+                    consumed
+                }
+                Some(_) => return Err(invalid("expected a command")),
+            };
+            at += consumed;
+            if !in_transaction {
+                (ended, complete_len, self.db) = (at, payload.len(), db);
+            }
+        }
+        payload.truncate(complete_len);
+        self.rest.drain(..ended);
+        self.position += ended as u64;
+        Ok(payload)
+    }
+}
+
+/// Appends the engine's commands that have the effect of a propagated command, whose name is given in
+/// lower case. Returns `None` if its effect cannot be reproduced.
+fn translate(
+    name: &[u8],
+    args: &Args<'_>,
+    request: &[u8],
+    engine: &Engine,
+    payload: &mut Vec<u8>,
+) -> Option<()> {
+    let is_subcommand =
+        |name: &[u8]| args.try_get(1).is_some_and(|it| it.eq_ignore_ascii_case(name));
+    let slot_at = |at| number_at(args, at).filter(|slot| usize::from(*slot) < SLOT_COUNT);
+    let mut flush_slot = |slot: u16| {
+        encode_command(
+            payload,
+            [&b"quoris.flushslot"[..], slot.to_string().as_bytes()].into_iter(),
+        );
+    };
+    match name {
+        _ if NO_EFFECT.contains(&name) => {}
+        // The progress of an atomic slot migration. Its keys arrive as ordinary writes.
+        b"cluster" if is_subcommand(b"syncslots") => {}
+        b"cluster" if is_subcommand(b"flushslot") => flush_slot(slot_at(2)?),
+        // TRIMSLOTS RANGES count first last [first last ...]
+        b"trimslots" if is_subcommand(b"ranges") => {
+            let mut slots = BTreeSet::new();
+            for at in (3..args.len()).step_by(2) {
+                slots.extend(slot_at(at)?..=slot_at(at + 1)?);
+            }
+            slots.into_iter().for_each(flush_slot);
+        }
+        b"pfcount" if args.len() == 2 => {
+            encode_command(payload, [&b"quoris.pfcount"[..], &args[1]].into_iter());
+        }
+        _ => {
+            let command = engine.resolve(args).filter(|command| {
+                command.spec.accepts(args.len()) && !command.spec.flags.has(Flags::INTERNAL)
+            })?;
+            match command.run {
+                Run::Write(_) => payload.extend_from_slice(request),
+                Run::Read(_) => {}
+                _ => return None,
+            }
+        }
+    }
+    Some(())
+}
+
+fn number_at(args: &Args<'_>, at: usize) -> Option<u16> {
+    u16::try_from(parse_i64(args.try_get(at)?)?).ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn engine() -> Engine {
+        crate::empty_engine([0; 16])
+    }
+
+    fn command(argv: &[&str]) -> Vec<u8> {
+        let mut bytes = Vec::new();
+        encode_command(&mut bytes, argv.iter().map(|word| word.as_bytes()));
+        bytes
+    }
+
+    #[test]
+    fn manifest_is_parsed_and_validated() {
+        let text = b"file a.2.base.rdb seq 2 type b\nfile a.1.incr.aof seq 1 type h\n\
+                     file \"a b.aof\" seq 2 type i\n\
+                     file a.3.incr.aof seq 3 type i startoffset 10 endoffset 20\n";
+        let files = AofParts::parse(text, Path::new("/d")).unwrap();
+        assert_eq!(files.base, Some(PathBuf::from("/d/a.2.base.rdb")));
+        assert_eq!(files.incremental, ["/d/a b.aof", "/d/a.3.incr.aof"].map(PathBuf::from));
+        let damaged: [(&[u8], &str); 9] = [
+            (b"", "truncated"),
+            (b"file a seq 1 type b\nfile b seq 1 type i startoff", "truncated"),
+            (b"#\n", "no file"),
+            (b"hello\n", "invalid manifest line: hello"),
+            (b"file a seq 1 type b\n\n", "invalid manifest line"),
+            (b"file a seq 1 type x\n", "unknown file type"),
+            (b"file ../a seq 1 type b\n", "another directory"),
+            (b"file a seq 1 type b\nfile b seq 2 type b\n", "a second base file"),
+            (b"file a seq 2 type i\nfile b seq 2 type i\n", "out of sequence"),
+        ];
+        for (text, expected) in damaged {
+            let error = AofParts::parse(text, Path::new("/d")).unwrap_err();
+            assert!(error.contains(expected), "{error}");
+        }
+    }
+
+    /// The output does not depend on the chunk size, and never contains a partial transaction.
+    #[test]
+    fn only_complete_commands_and_transactions_are_emitted() {
+        let parts: [&[&str]; 7] = [
+            &["SELECT", "3"],
+            &["SET", "a", "*1\r\n"],
+            &["MULTI"],
+            &["SELECT", "1"],
+            &["INCR", "b"],
+            &["EXEC"],
+            &["SET", "c", "1"],
+        ];
+        let mut file = b"#TS:1700000000\r\n".to_vec();
+        parts.iter().for_each(|argv| file.extend(command(argv)));
+        let end = file.len();
+        file.extend(command(&["MULTI"]));
+        file.extend(command(&["SET", "never", "1"]));
+        for size in [1, 7, 40, 1000] {
+            let mut splitter = CommandSplitter::default();
+            let mut applied = Vec::new();
+            for chunk in file.chunks(size) {
+                let payload = splitter.feed(chunk, &engine()).unwrap();
+                let text = String::from_utf8(payload).unwrap();
+                assert_eq!(text.matches("MULTI").count(), text.matches("EXEC").count());
+                applied.push(text);
+            }
+            assert_eq!(splitter.position, end as u64);
+            let all = applied.concat();
+            assert!(all.contains("INCR") && !all.contains("never"), "{all}");
+            let last = applied.iter().rfind(|text| text.contains("\r\nc\r\n")).unwrap();
+            let selected = last.rfind("SELECT").unwrap();
+            assert!(last[selected..].starts_with("SELECT\r\n$1\r\n1"), "{last}");
+        }
+    }
+
+    #[test]
+    fn invalid_command_is_rejected_with_its_offset() {
+        let mut splitter = CommandSplitter::default();
+        let good = command(&["SET", "a", "1"]);
+        splitter.feed(&good, &engine()).unwrap();
+        assert_eq!(
+            splitter.feed(b"hello", &engine()).unwrap_err(),
+            format!("byte {}: expected a command", good.len())
+        );
+        let bad = command(&["SELECT", "x"]);
+        assert!(CommandSplitter::default().feed(&bad, &engine()).unwrap_err().contains("database"));
+        for argv in [
+            &["SET", "a"][..],
+            &["TRIMSLOTS", "RANGES", "1", "0", "16384"],
+            &["quoris.verify"],
+            &["JSON.SET", "a"],
+        ] {
+            let error = CommandSplitter::default().feed(&command(argv), &engine()).unwrap_err();
+            assert_eq!(error, format!("byte 0: an unknown command, {:?}", argv[0]));
+        }
+    }
+}

@@ -1,0 +1,111 @@
+//! Chooses which of the files that Redis left in the data directory a new node loads.
+//!
+//! | `appendonly` | AOF only | RDB only | both |
+//! |---|---|---|---|
+//! | `yes` | AOF | refused | AOF |
+//! | `no` | refused | RDB | RDB |
+//! | not set | AOF | RDB | AOF |
+//!
+//! Where Redis would ignore the only file and start empty, the node refuses to start.
+
+use std::io;
+use std::path::PathBuf;
+
+use quoris_storage::{Disk, OpenMode};
+
+use super::{ImportError, import_error};
+use crate::loading::sizes;
+
+/// The directives that say where Redis keeps its data, and how it loads it.
+#[derive(Clone, Debug)]
+pub struct RedisFiles {
+    /// `dir`
+    pub dir: PathBuf,
+    /// `dbfilename`
+    pub rdb_name: String,
+    /// `appenddirname`
+    pub aof_dir_name: String,
+    /// `appendfilename`
+    pub aof_name: String,
+    /// `appendonly`, if it is set explicitly.
+    pub appendonly: Option<bool>,
+    /// `aof-load-truncated`
+    pub load_truncated: bool,
+}
+
+/// A complete data set on disk.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum DataSet {
+    Rdb(PathBuf),
+    /// The single file of Redis before 7.0.
+    Aof(PathBuf),
+    /// The manifest of a multi-part AOF. It is missing if the directory is damaged.
+    Manifest(PathBuf),
+}
+
+impl DataSet {
+    pub(super) fn path(&self) -> &PathBuf {
+        let (DataSet::Rdb(path) | DataSet::Aof(path) | DataSet::Manifest(path)) = self;
+        path
+    }
+}
+
+/// The data sets in a directory.
+#[derive(Debug)]
+pub(super) struct Found {
+    pub(super) aof: Option<DataSet>,
+    pub(super) rdb: Option<DataSet>,
+}
+
+impl RedisFiles {
+    pub(super) fn find(&self, disk: &dyn Disk) -> Result<Found, ImportError> {
+        let existing = |name: &str| {
+            let path = self.dir.join(name);
+            let exists = disk.exists(&path).map_err(|error| import_error(&path, error.to_string()))?;
+            Ok(exists.then_some(path))
+        };
+        let aof_dir = self.dir.join(&self.aof_dir_name);
+        let has_parts = match disk.list(&aof_dir) {
+            Ok(names) => !names.is_empty(),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => false,
+            Err(error) => return Err(import_error(&aof_dir, error.to_string())),
+        };
+        let aof = if has_parts {
+            Some(DataSet::Manifest(aof_dir.join(format!("{}.manifest", self.aof_name))))
+        } else {
+            existing(&self.aof_name)?.map(DataSet::Aof)
+        };
+        Ok(Found { aof, rdb: existing(&self.rdb_name)?.map(DataSet::Rdb) })
+    }
+
+    /// The data set to load, if there is any.
+    pub(super) fn choose<'a>(&self, found: &'a Found) -> Result<Option<&'a DataSet>, ImportError> {
+        let ignored = |set: &DataSet, now: &str, needed: &str| {
+            let error = format!(
+                "with appendonly {now}, Redis would ignore it and start empty; set appendonly {needed} \
+                 to load it"
+            );
+            Err(import_error(set.path(), error))
+        };
+        match (self.appendonly, &found.aof, &found.rdb) {
+            (Some(true), None, Some(rdb)) => ignored(rdb, "yes", "no"),
+            (Some(false), Some(aof), None) => ignored(aof, "no", "yes"),
+            (Some(false), _, rdb) => Ok(rdb.as_ref()),
+            (_, aof, rdb) => Ok(aof.as_ref().or(rdb.as_ref())),
+        }
+    }
+
+    /// The size of the data set to load. Errors count as 0: loading reports them.
+    pub(crate) fn bytes(&self, disk: &dyn Disk) -> u64 {
+        let Ok(found) = self.find(disk) else { return 0 };
+        match self.choose(&found) {
+            Ok(Some(DataSet::Manifest(_))) => {
+                sizes(disk, &self.dir.join(&self.aof_dir_name), "").iter().sum()
+            }
+            Ok(Some(set)) => {
+                disk.open(set.path(), OpenMode::Read).and_then(|file| file.len()).unwrap_or(0)
+            }
+            Ok(None) | Err(_) => 0,
+        }
+    }
+}

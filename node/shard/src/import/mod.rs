@@ -1,0 +1,315 @@
+//! Imports Redis data into a new node: a `dump.rdb` from Redis, Valkey or a shard backup, or a
+//! Redis AOF. [`files`] chooses between the two.
+//!
+//! The data becomes the shard's first snapshot, in place of its first entry, and is replicated to
+//! followers like any other state. The source files are never modified. A node that already has
+//! state, or belongs to a cluster of several nodes, ignores them.
+//!
+//! [`ReplicationImporter`] imports the same formats, an RDB file followed by writes, from a running
+//! upstream master.
+
+mod files;
+pub(crate) mod replication;
+mod aof;
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use quoris_consensus::{GroupOptions, LoadProgress};
+use quoris_engine::snapshot::Loader;
+use quoris_engine::{Engine, Interests, Seeds, Settings, Stamp};
+use quoris_storage::{Disk, DiskFile, OpenMode, read_file};
+use tokio::time::{Instant, sleep};
+
+use self::files::DataSet;
+pub use self::files::RedisFiles;
+pub use self::replication::ReplicationImporter;
+use self::aof::{CommandSplitter, AofParts};
+use crate::{ENGINE_VERSION, Shard};
+
+/// Size of one read or write.
+const CHUNK_BYTES: usize = 1 << 20;
+
+/// Poll interval while waiting for the imported data to be freed.
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
+
+/// Possible first bytes of a plain AOF: a command or a timestamp annotation.
+const AOF_FIRST_BYTES: [u8; 2] = *b"*#";
+
+/// A file could not be imported.
+#[derive(Debug)]
+pub struct ImportError {
+    pub path: PathBuf,
+    pub reason: String,
+}
+
+/// Imports the Redis RDB file or AOF in the data directory, if the node is new. Keys are hashed
+/// with `seeds`.
+///
+/// # Errors
+/// Returns an [`ImportError`] if a file is unreadable or invalid. The node then has no state, and
+/// the next start tries again.
+pub async fn import_rdb(
+    shard: &Shard,
+    (files, seeds): (&RedisFiles, Seeds),
+    options: &GroupOptions,
+    disk: &Arc<dyn Disk>,
+) -> Result<(), ImportError> {
+    let found = files.find(&**disk)?;
+    let Some(any) = found.aof.as_ref().or(found.rdb.as_ref()) else { return Ok(()) };
+    let path = any.path();
+    let failed = |error: std::io::Error| import_error(path, error.to_string());
+    if !shard.cluster().formation().is_standalone() || options.has_stored_state(&**disk).map_err(failed)? {
+        tracing::info!(path = %path.display(), "ignoring Redis data: only a new standalone node imports it");
+        return Ok(());
+    }
+    let Some(chosen) = files.choose(&found)? else { return Ok(()) };
+    let (path, since) = (chosen.path(), Instant::now());
+    let failed = |error: std::io::Error| import_error(path, error.to_string());
+    tracing::info!(path = %path.display(), "importing Redis data");
+    for other in [&found.aof, &found.rdb].into_iter().flatten().filter(|other| *other != chosen) {
+        let ignored = other.path().display();
+        tracing::warn!(%ignored, "found both an AOF and an RDB file; appendonly selects one");
+    }
+    let mut engine = match chosen {
+        DataSet::Rdb(_) => load_rdb(shard, (path, seeds), &**disk).await?,
+        DataSet::Aof(_) => {
+            let parts = AofParts { base: Some(path.clone()), incremental: Vec::new() };
+            load_aof(shard, (parts, seeds), files.load_truncated, &**disk).await?
+        }
+        DataSet::Manifest(_) => {
+            let parts = read_manifest(path, &**disk)?;
+            load_aof(shard, (parts, seeds), files.load_truncated, &**disk).await?
+        }
+    };
+    configure(shard, &mut engine).map_err(|problem| import_error(path, problem))?;
+    // Set the engine's time. Otherwise all keys would appear idle since 1970.
+    engine.begin(stamp(shard), Interests::default()).finish();
+    engine.leave_cluster();
+    write_initial_snapshot(&mut engine, options, disk).await.map_err(failed)?;
+    let keyspace = engine.keyspace();
+    let keys: usize = (0..keyspace.database_count()).map(|db| keyspace.database(db).len()).sum();
+    tracing::info!(keys, path = %path.display(), elapsed = ?since.elapsed(), "imported Redis data");
+    // The snapshot is loaded next, and there may not be enough memory for two copies.
+    shard.reclaim.free(vec![engine.into_garbage()]);
+    while shard.reclaim.pending() > 0 {
+        sleep(POLL_INTERVAL).await;
+    }
+    shard.loading.restart_timer();
+    Ok(())
+}
+
+fn stamp(shard: &Shard) -> Stamp {
+    Stamp { now_ms: shard.now_ms(), seed: 0, engine_version: ENGINE_VERSION }
+}
+
+/// Applies the node's replicated settings, and checks that clients can select every database with keys.
+fn configure(shard: &Shard, engine: &mut Engine) -> Result<(), String> {
+    let mut failed = 0;
+    if let Some(payload) = shard.pending_settings.payload_for(engine.settings()) {
+        let mut applying = engine.begin(stamp(shard), Interests::default());
+        failed = applying.run_payload(&payload).expect("the engine knows its settings");
+        drop(applying.finish());
+    }
+    let keyspace = engine.keyspace();
+    match (0..keyspace.database_count()).rfind(|db| !keyspace.database(*db).is_empty()) {
+        Some(db) if failed > 0 || db >= engine.settings().databases => {
+            Err(format!("it has keys in database {db}; set databases to {} or more", db + 1))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Loads an RDB file. Like Redis, it ignores bytes after the checksum, unless they are commands.
+async fn load_rdb(
+    shard: &Shard,
+    (path, seeds): (&Path, Seeds),
+    disk: &dyn Disk,
+) -> Result<Engine, ImportError> {
+    let (engine, end) = load(shard, (path, seeds), disk).await?;
+    match byte_at(path, end, disk)? {
+        None => {}
+        Some(byte) if AOF_FIRST_BYTES.contains(&byte) => {
+            let error =
+                format!("byte {end}: commands follow; give an AOF its name, appendfilename");
+            return Err(import_error(path, error));
+        }
+        Some(_) => tracing::warn!(path = %path.display(), end, "skipped bytes after an RDB file"),
+    }
+    Ok(engine)
+}
+
+/// Loads an RDB file or preamble. Returns the engine and the offset at which the RDB data ends.
+async fn load(
+    shard: &Shard,
+    (path, seeds): (&Path, Seeds),
+    disk: &dyn Disk,
+) -> Result<(Engine, u64), ImportError> {
+    let mut source = FileReader::open(shard, path, disk)?;
+    let mut loader = Loader::for_rdb_file(seeds);
+    while !loader.has_ended()
+        && let Some(chunk) = source.read(CHUNK_BYTES)?
+    {
+        let taken = loader.push(&chunk);
+        taken.map_err(|error| import_error(path, at_byte(loader.position(), error)))?;
+        tokio::task::yield_now().await;
+    }
+    let caught_up = loader.parse_buffered();
+    let end = loader.position();
+    caught_up.map_err(|error| import_error(path, at_byte(end, error)))?;
+    loader.has_ended();
+    if let Some(skipped) = loader.skipped().summary() {
+        tracing::warn!(path = %path.display(), skipped, "skipped parts of an RDB file");
+    }
+    let engine = loader.finish().map_err(|error| import_error(path, at_byte(end, error)))?;
+    let loads = shard.engine.borrow().check_functions_of(&engine);
+    loads.map_err(|error| import_error(path, format!("invalid function library: {error}")))?;
+    Ok((engine, end))
+}
+
+fn read_manifest(manifest: &Path, disk: &dyn Disk) -> Result<AofParts, ImportError> {
+    let dir = manifest.parent().expect("it is in a directory");
+    let text = read_file(disk, manifest).map_err(|error| {
+        let name = manifest.file_name().unwrap_or_default().display();
+        import_error(dir, format!("{name}: {error}"))
+    })?;
+    AofParts::parse(&text, dir).map_err(|problem| import_error(manifest, problem))
+}
+
+/// Loads the parts of an AOF. With `load_truncated`, the last one may end in the middle of a write.
+async fn load_aof(
+    shard: &Shard,
+    (AofParts { base, incremental: writes }, seeds): (AofParts, Seeds),
+    load_truncated: bool,
+    disk: &dyn Disk,
+) -> Result<Engine, ImportError> {
+    let (mut engine, mut keys_end) = (Engine::new(Settings::default(), seeds), 0);
+    // The base file may be a plain AOF, an RDB file, or an RDB preamble followed by commands.
+    if let Some(base) = &base
+        && let Some(first) = byte_at(base, 0, disk)?
+        && !AOF_FIRST_BYTES.contains(&first)
+    {
+        (engine, keys_end) = load(shard, (base, seeds), disk).await?;
+    }
+    // The writes may depend on `databases` and `proto-max-bulk-len`. The caller reports a conflict.
+    drop(configure(shard, &mut engine));
+    // Functions are compiled when they are loaded.
+    engine.inherit_script_host(&mut shard.engine.borrow_mut());
+    let mut applied = Ok(());
+    let files = base.iter().map(|path| (path, keys_end));
+    let mut files = files.chain(writes.iter().map(|path| (path, 0))).peekable();
+    while let Some((path, from)) = files.next() {
+        let may_be_truncated = load_truncated && files.peek().is_none();
+        applied = replay_aof(shard, &mut engine, (path, from, may_be_truncated), disk).await;
+        if applied.is_err() {
+            break;
+        }
+    }
+    shard.engine.borrow_mut().inherit_script_host(&mut engine);
+    applied.map(|()| engine)
+}
+
+/// Replays the commands of an AOF file from offset `from`.
+async fn replay_aof(
+    shard: &Shard,
+    engine: &mut Engine,
+    (path, from, may_be_truncated): (&Path, u64, bool),
+    disk: &dyn Disk,
+) -> Result<(), ImportError> {
+    let mut source = FileReader::open(shard, path, disk)?;
+    source.offset = from;
+    let mut splitter = CommandSplitter::at(from, 0);
+    // Read at least as much as is pending, so that reparsing an incomplete command takes linear
+    // time.
+    while let Some(chunk) = source.read(CHUNK_BYTES.max(splitter.rest.len()))? {
+        let payload = splitter.feed(&chunk, engine).map_err(|problem| import_error(path, problem))?;
+        let mut applying = engine.begin(stamp(shard), Interests::default());
+        applying.run_payload(&payload).expect("the splitter passes only known commands");
+        if let Some(error) = applying.finish().replay_error {
+            return Err(import_error(path, format!("before byte {}: {error}", splitter.position)));
+        }
+        tokio::task::yield_now().await;
+    }
+    match splitter.rest.len() {
+        0 => Ok(()),
+        left if may_be_truncated => {
+            tracing::warn!(path = %path.display(), bytes = left, "ignored a truncated write at the end of the AOF");
+            Ok(())
+        }
+        _ => Err(import_error(path, format!("byte {}: the file ends in the middle of a write", splitter.position))),
+    }
+}
+
+fn byte_at(path: &Path, offset: u64, disk: &dyn Disk) -> Result<Option<u8>, ImportError> {
+    let read = disk.open(path, OpenMode::Read).and_then(|file| {
+        if offset >= file.len()? {
+            return Ok(None);
+        }
+        let mut byte = [0];
+        file.read_exact_at(&mut byte, offset)?;
+        Ok(Some(byte[0]))
+    });
+    read.map_err(|error| import_error(path, error.to_string()))
+}
+
+/// Reads a file sequentially.
+struct FileReader<'a> {
+    path: &'a Path,
+    file: Box<dyn DiskFile>,
+    offset: u64,
+    len: u64,
+    progress: &'a LoadProgress,
+}
+
+impl FileReader<'_> {
+    fn open<'a>(
+        shard: &'a Shard,
+        path: &'a Path,
+        disk: &dyn Disk,
+    ) -> Result<FileReader<'a>, ImportError> {
+        let failed = |error: std::io::Error| import_error(path, error.to_string());
+        let file = disk.open(path, OpenMode::Read).map_err(failed)?;
+        let len = file.len().map_err(failed)?;
+        Ok(FileReader { path, file, offset: 0, len, progress: &shard.loading.progress })
+    }
+
+    /// Returns up to `bytes_max` bytes, or `None` at the end of the file.
+    fn read(&mut self, bytes_max: usize) -> Result<Option<Vec<u8>>, ImportError> {
+        let mut chunk = vec![0; (self.len - self.offset).min(bytes_max as u64) as usize];
+        let read = self.file.read_exact_at(&mut chunk, self.offset);
+        read.map_err(|error| import_error(self.path, error.to_string()))?;
+        self.offset += chunk.len() as u64;
+        self.progress.advance(chunk.len());
+        Ok(Some(chunk).filter(|chunk| !chunk.is_empty()))
+    }
+}
+
+async fn write_initial_snapshot(
+    engine: &mut Engine,
+    options: &GroupOptions,
+    disk: &Arc<dyn Disk>,
+) -> std::io::Result<()> {
+    let mut writer = options.begin_initial_snapshot(disk)?;
+    let mut chunk = Vec::with_capacity(CHUNK_BYTES * 5 / 4);
+    engine.begin_snapshot(false);
+    let mut has_more = true;
+    while has_more {
+        has_more = engine.write_snapshot(&mut chunk);
+        if !has_more || chunk.len() >= CHUNK_BYTES {
+            writer.write(&chunk)?;
+            chunk.clear();
+            tokio::task::yield_now().await;
+        }
+    }
+    writer.finish()?;
+    Ok(())
+}
+
+fn at_byte(position: u64, error: quoris_engine::RdbError) -> String {
+    format!("byte {position}: {error}")
+}
+
+fn import_error(path: &Path, error: String) -> ImportError {
+    ImportError { path: path.to_owned(), reason: error }
+}

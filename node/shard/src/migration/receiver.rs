@@ -1,0 +1,215 @@
+//! Receives migration chunks on the target shard and proposes them to its log.
+//!
+//! Only the leader that staged the slots knows how much of an attempt has been received. After a
+//! leader change, the source must start a new attempt. A stream that reconnects to the same leader
+//! resumes where it stopped.
+
+use std::cell::Cell;
+use std::rc::{Rc, Weak};
+use std::time::Duration;
+
+use futures::StreamExt as _;
+use futures::stream;
+use quoris_consensus::{MigrationHandler, MigrationChunkStream, ChunkAckStream};
+use quoris_proto::migration::receipt::Standing;
+use quoris_proto::migration::{Opening, Parcel, Receipt};
+use quoris_topology::migration::{LocalSlotState, Phase, Step};
+use quoris_topology::{JobId, Migration};
+use tokio::sync::mpsc::UnboundedSender;
+use tokio::time::{Instant, timeout_at};
+
+use super::entries::{ProposalOutcome, SlotTransition, import_entry};
+use super::{ChangeSignal, LeaderJobContext, is_supported, slots_of};
+use crate::Shard;
+
+/// How long a new stream waits for its attempt to appear in this node's copy of the topology.
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(1);
+/// Maximum bytes of chunks that are proposed but not yet applied.
+const IN_FLIGHT_MAX: usize = 1 << 20;
+
+/// An incoming migration stream.
+pub(super) struct IncomingStream {
+    header: Opening,
+    chunks: MigrationChunkStream,
+    acks: UnboundedSender<Receipt>,
+}
+
+/// Import progress of one attempt.
+pub(super) struct ImportProgress {
+    attempt: u32,
+    /// The term in which the slots were staged.
+    term: u64,
+    /// Numbers of the last proposed chunk and of the last applied chunk.
+    proposed: Cell<u64>,
+    applied: Cell<u64>,
+    /// Bytes of the chunks that are proposed but not yet applied.
+    in_flight: Cell<usize>,
+    /// A chunk was missing or rejected, or its outcome is unknown.
+    is_broken: Cell<bool>,
+}
+
+impl ImportProgress {
+    fn new(attempt: u32, term: u64) -> Rc<ImportProgress> {
+        let (put, applied, in_flight) = (Cell::new(0), Cell::new(0), Cell::new(0));
+        Rc::new(ImportProgress { attempt, term, proposed: put, applied, in_flight, is_broken: Cell::new(false) })
+    }
+
+    /// Proposes a chunk, unless it is a duplicate.
+    fn propose_chunk(self: &Rc<Self>, shard: &Shard, id: JobId, chunk: &Parcel) {
+        if chunk.number <= self.proposed.get() {
+            return;
+        }
+        if chunk.number != self.proposed.get() + 1 {
+            self.is_broken.set(true);
+            return;
+        }
+        self.proposed.set(chunk.number);
+        let (progress, bytes, number) = (Rc::clone(self), chunk.records.len(), chunk.number);
+        self.in_flight.set(self.in_flight.get() + bytes);
+        shard.evict_for_batch(bytes, 1);
+        let payload = match bytes {
+            0 => bytes::Bytes::new(),
+            _ => import_entry((id, self.attempt), &chunk.records),
+        };
+        shard.propose_with_callback(payload, move |outcome| {
+            progress.in_flight.set(progress.in_flight.get() - bytes);
+            if outcome == ProposalOutcome::Applied && number == progress.applied.get() + 1 {
+                progress.applied.set(number);
+            } else {
+                progress.is_broken.set(true);
+            }
+        });
+    }
+}
+
+/// The shard's handler for the migration service of the cluster bus.
+pub struct ShardMigrationHandler(pub Weak<Shard>);
+
+impl MigrationHandler for ShardMigrationHandler {
+    fn accept(&self, header: Opening, chunks: MigrationChunkStream) -> ChunkAckStream {
+        let (acks, pending) = tokio::sync::mpsc::unbounded_channel();
+        if let Some(shard) = self.0.upgrade() {
+            // The send fails only if the node is stopping.
+            let _ = shard.migration.accepted.send(IncomingStream { header, chunks, acks });
+        }
+        let pending = stream::unfold(pending, |mut pending| async move {
+            pending.recv().await.map(|ack| (ack, pending))
+        });
+        pending.boxed_local()
+    }
+}
+
+fn new_ack(standing: Standing, number: u64, reason: &str) -> Receipt {
+    Receipt { standing: standing.into(), number, reason: reason.to_owned() }
+}
+
+/// Serves a stream until it ends.
+pub(super) async fn receive(shard: Weak<Shard>, accepted: IncomingStream) {
+    let IncomingStream { header: opening, chunks: mut parcels, acks: receipts } = accepted;
+    let Some(shard) = shard.upgrade() else { return };
+    let (Ok(id), Ok(attempt)) = (opening.job[..].try_into(), u32::try_from(opening.attempt)) else {
+        return;
+    };
+    let id = JobId::new(id);
+    let ctx = LeaderJobContext::new(shard, id);
+    let progress = match admit(&ctx, attempt).await {
+        Ok(progress) => progress,
+        Err(refusal) => {
+            let _ = receipts.send(refusal);
+            return;
+        }
+    };
+    let mut signal = ChangeSignal::subscribe(&ctx.shard);
+    let mut last_sent = None;
+    loop {
+        signal.mark_seen();
+        let Some(job) = ctx.job() else { return };
+        let ack = current_ack(&ctx, &job, &progress);
+        if last_sent.as_ref() != Some(&ack) {
+            if receipts.send(ack.clone()).is_err() {
+                return;
+            }
+            last_sent = Some(ack);
+        }
+        tokio::select! {
+            () = signal.wait() => if receipts.is_closed() { return },
+            chunk = parcels.next(), if progress.in_flight.get() < IN_FLIGHT_MAX => match chunk {
+                Some(chunk) => {
+                    // An older release sends no time.
+                    if chunk.now_ms > 0
+                        && let Err(reason) = ctx.shard.adopt_time(chunk.now_ms)
+                    {
+                        return ctx.propose_step(Step::Cancel { reason }).await;
+                    }
+                    progress.propose_chunk(&ctx.shard, id, &chunk);
+                }
+                None => return,
+            },
+        }
+    }
+}
+
+/// Builds the acknowledgment for the current state.
+fn current_ack(ctx: &LeaderJobContext, job: &Migration, progress: &ImportProgress) -> Receipt {
+    let number = progress.applied.get();
+    let is_over = job.attempt != progress.attempt || job.phase == Phase::Cancelled;
+    if is_over || progress.is_broken.get() {
+        return new_ack(Standing::Lost, number, "the target failed to import all chunks");
+    }
+    let is_served = job.phase == Phase::Moved && ctx.mark(job).0 == LocalSlotState::None;
+    new_ack(if is_served { Standing::Serves } else { Standing::Takes }, number, "")
+}
+
+/// Returns the progress of an attempt. For a new attempt, stages the slots first. The error is the
+/// rejection to send to the source.
+async fn admit(ctx: &LeaderJobContext, attempt: u32) -> Result<Rc<ImportProgress>, Receipt> {
+    let not_yet = |reason: &str| new_ack(Standing::NotYet, 0, reason);
+    let lost = |reason: &str| new_ack(Standing::Lost, 0, reason);
+    if ctx.shard.group().renew_lease().await.is_err() {
+        return Err(not_yet("the target has another leader"));
+    }
+    if !is_supported(&ctx.shard) {
+        return Err(not_yet("a node of the target may run an older release"));
+    }
+    let deadline = Instant::now() + ATTEMPT_TIMEOUT;
+    let mut signal = ChangeSignal::subscribe(&ctx.shard);
+    let job = loop {
+        signal.mark_seen();
+        match ctx.job() {
+            Some(job) if job.attempt >= attempt => break job,
+            _ if timeout_at(deadline, signal.wait()).await.is_err() => {
+                return Err(not_yet("the attempt is not in the target's topology yet"));
+            }
+            _ => {}
+        }
+    };
+    if job.attempt > attempt || job.phase == Phase::Cancelled {
+        return Err(lost("the attempt has ended"));
+    }
+    let known = ctx.shard.migration.imports.borrow().get(&ctx.id).cloned();
+    let is_same = |progress: &Rc<ImportProgress>| (progress.attempt, progress.term) == (attempt, ctx.term);
+    if let Some(progress) = known.filter(is_same) {
+        return Ok(progress);
+    }
+    match ctx.mark(&job).0 {
+        LocalSlotState::None if job.phase == Phase::Moved => return Ok(ImportProgress::new(attempt, ctx.term)),
+        LocalSlotState::Staged(staged) if staged == attempt => {
+            return Err(lost("the target has a new leader and lost track of the received chunks"));
+        }
+        _ => {}
+    }
+    match ctx.shard.transition_slots(SlotTransition::Stage, (ctx.id, attempt), &slots_of(&job)).await {
+        ProposalOutcome::Applied => {
+            let progress = ImportProgress::new(attempt, ctx.term);
+            let mut imports = ctx.shard.migration.imports.borrow_mut();
+            let topology = ctx.shard.cluster().topology();
+            imports.retain(|id, _| topology.migrations().iter().any(|job| job.id == *id));
+            imports.insert(ctx.id, Rc::clone(&progress));
+            Ok(progress)
+        }
+        ProposalOutcome::Rejected => {
+            Err(not_yet("the target has keys in the slots, or they are part of another job"))
+        }
+        ProposalOutcome::Unknown => Err(not_yet("the target has no quorum")),
+    }
+}

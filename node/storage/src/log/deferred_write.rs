@@ -1,0 +1,80 @@
+//! Deferred writes: records that are written by a sync ticket instead of by the append.
+//!
+//! Checksumming and writing hundreds of megabytes takes a large fraction of a second. The append of
+//! a large record therefore only reserves its space in the segment and keeps the record in memory,
+//! and the next ticket writes it. All records are deferred while the disk is [under
+//! pressure](crate::disk::IoPressure), when even a small write to the page cache can block for half
+//! a second. Later records may be written after the reserved space immediately. Until the deferred
+//! record is complete it fails its checksum, so after a crash the log ends before it. No later
+//! record has been acknowledged by then, because tickets write deferred records first.
+
+use std::io;
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use super::Log;
+use super::record::{self, Head, Record};
+use super::segment::SegmentFile;
+use crate::disk::IoPressure;
+use crate::frame::{FramePosition, FrameChecksum};
+
+/// Size of one write, small enough that the checksummed bytes are still in the CPU cache.
+const CHUNK_BYTES: usize = 256 * 1024;
+
+/// A record and the space reserved for it.
+#[derive(Debug)]
+pub(crate) struct DeferredWrite {
+    /// The ticket position at the end of the record.
+    pub end: u64,
+    pub index: u64,
+    pub file: Arc<SegmentFile>,
+    pub position: FramePosition,
+    /// The bytes before the payload, without the checksum.
+    head: [u8; record::OVERHEAD_BYTES],
+    payload: Bytes,
+}
+
+impl DeferredWrite {
+    /// `unsynced` is as in [`record::encode`].
+    pub fn new(
+        record: &Record,
+        (file, position): (Arc<SegmentFile>, FramePosition),
+        unsynced: u64,
+        end: u64,
+    ) -> DeferredWrite {
+        let payload = record.payload.clone();
+        let head = record::encode_head(&Head::of(record), payload.len(), unsynced);
+        DeferredWrite { end, index: record.index, file, position, head, payload }
+    }
+
+    /// Writes the record. The head is written last, so the record is invalid until it is complete.
+    pub fn write(&self) -> io::Result<()> {
+        self.write_chunks().map_err(|error| {
+            io::Error::new(error.kind(), format!("{}: {error}", self.file.path.display()))
+        })
+    }
+
+    fn write_chunks(&self) -> io::Result<()> {
+        let (file, mut at) = (&self.file.file, self.position.offset + self.head.len() as u64);
+        let mut sum = FrameChecksum::begin(self.position, &self.head);
+        for chunk in self.payload.chunks(CHUNK_BYTES) {
+            sum.add(chunk);
+            file.write_all_at(chunk, at)?;
+            at += chunk.len() as u64;
+        }
+        let mut head = self.head;
+        sum.finish(&mut head);
+        file.write_all_at(&head, self.position.offset)
+    }
+}
+
+impl Log {
+    /// The payload size from which writes are deferred: 0 while a write may block. In relaxed mode
+    /// syncs are rare and come from elsewhere, so a running sync counts as pressure too.
+    pub(super) fn deferral_threshold(&self) -> usize {
+        let tolerated = if self.relaxed { IoPressure::None } else { IoPressure::Syncing };
+        let is_under_pressure = self.newest().file.file.io_pressure() > tolerated;
+        if is_under_pressure { 0 } else { self.options.deferred_bytes }
+    }
+}

@@ -1,0 +1,75 @@
+//! Invitations, with which a node joins a running cluster.
+//!
+//! An invitation is a [`Plan`] that describes the current cluster and names one [`Invitee`]. The
+//! node handles it like the plan of a new cluster, except that the Raft groups already exist and
+//! are not bootstrapped again. The one exception is a new shard whose first member is the invitee.
+//! The topology decides whether that applies; the invitee never infers it.
+
+use alloc::string::String;
+use alloc::vec::Vec;
+
+use serde::{Deserialize, Serialize};
+
+use super::{Plan, PlannedShard, Secret};
+use crate::id::NodeId;
+use crate::topology::{Shard, Topology};
+
+/// The recipient of an invitation.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Invitee {
+    pub node: NodeId,
+    /// Whether the node must bootstrap its shard's Raft group.
+    pub founds_shard: bool,
+    /// The cluster-wide seed for hashing keys, as 32 hex digits.
+    pub hash_seed: Secret,
+}
+
+impl Invitee {
+    /// Decodes the hash seed. Returns `None` if it is malformed.
+    pub fn seed(&self) -> Option<[u8; 16]> {
+        let digits = self.hash_seed.0.as_bytes();
+        let mut seed = [0; 16];
+        if digits.len() != 2 * seed.len() {
+            return None;
+        }
+        for (byte, pair) in seed.iter_mut().zip(digits.chunks_exact(2)) {
+            let digit = |index: usize| char::from(pair[index]).to_digit(16);
+            *byte = (digit(0)? << 4 | digit(1)?) as u8;
+        }
+        Some(seed)
+    }
+}
+
+impl Plan {
+    /// Builds the invitation for a node, or returns `None` if the node is not in the topology yet.
+    /// `secret` and `is_encrypted` are the cluster bus settings.
+    pub fn invitation(
+        topology: &Topology,
+        node: NodeId,
+        (secret, is_encrypted): (Secret, bool),
+        hash_seed: [u8; 16],
+    ) -> Option<Self> {
+        let cluster_id = topology.cluster_id()?;
+        let home = topology.shard_of_node(node)?;
+        let planned = |shard: &Shard| PlannedShard {
+            id: shard.id,
+            slots: topology.slots_of(shard.id),
+            members: shard.members.clone(),
+        };
+        let hash_seed: String = hash_seed.iter().map(|byte| alloc::format!("{byte:02x}")).collect();
+        Some(Self {
+            cluster_id,
+            secret: Some(secret),
+            is_encrypted,
+            nodes: topology.nodes().cloned().collect(),
+            shards: topology.shards().iter().map(planned).collect::<Vec<_>>(),
+            topology_voters: topology.voters().into(),
+            guest: Some(Invitee {
+                node,
+                founds_shard: home.members == [node] && !home.is_bootstrapped(),
+                hash_seed: Secret(hash_seed),
+            }),
+        })
+    }
+}

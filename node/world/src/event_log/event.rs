@@ -1,0 +1,357 @@
+//! The events that a node records.
+//!
+//! Variant and field names are stored on disk and shown in JSON, so they must not change, and new
+//! fields must be optional. Durations end in `_ms`.
+
+use std::fmt;
+
+use quoris_topology::{JobId, Node, ShardId};
+use serde::{Deserialize, Serialize};
+
+/// Client-supplied text is truncated to this length, because only the number of events is bounded.
+const TEXT_CHARS_MAX: usize = 200;
+
+/// An event in a node's history.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(tag = "event", rename_all = "kebab-case")]
+pub enum Event {
+    /// This node has started serving clients.
+    Started {
+        /// The release that it runs.
+        version: String,
+    },
+    /// This node has stopped.
+    Stopped {
+        /// `shutdown`, `restart` or `failed`.
+        reason: String,
+    },
+    /// This node was elected leader of its shard.
+    LeaderElected {
+        node: EventNode,
+        shard: ShardId,
+        term: u64,
+        /// Time since the node last heard from a previous leader, if it ever did.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        leaderless_ms: Option<u64>,
+    },
+    /// A node has become unreachable.
+    NodeLost {
+        node: EventNode,
+    },
+    /// A node is reachable again.
+    NodeFound {
+        node: EventNode,
+        /// Time since its previous response, if there was one.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        silent_ms: Option<u64>,
+    },
+    /// A cluster was bootstrapped.
+    ClusterFormed {
+        nodes: usize,
+        shards: usize,
+    },
+    /// A node has joined the cluster.
+    NodeJoined {
+        node: EventNode,
+        shard: ShardId,
+    },
+    /// A node was removed from the cluster.
+    NodeLeft {
+        node: EventNode,
+    },
+    /// A node's address has changed.
+    NodeMoved {
+        /// The node, with its new address.
+        node: EventNode,
+        /// The previous address.
+        from: String,
+    },
+    /// The owner of slots has changed.
+    SlotsMoved {
+        /// Slot ranges, such as `0-99 200`.
+        slots: String,
+        /// The new owner, or `None` if the slots are unassigned.
+        to: Option<ShardId>,
+    },
+    /// A slot migration has started.
+    MigrationBegun {
+        job: JobId,
+        /// Slot ranges, such as `0-99 200`.
+        slots: String,
+        /// The source shard.
+        from: ShardId,
+        /// The target shard.
+        to: ShardId,
+    },
+    /// A slot migration has started another attempt.
+    MigrationRepeated {
+        job: JobId,
+        /// The attempt number, starting at 1.
+        attempt: u32,
+        /// Why the previous attempt failed. May be empty.
+        reason: String,
+    },
+    /// A slot migration was canceled.
+    MigrationCancelled {
+        job: JobId,
+        slots: String,
+    },
+    /// A directive of this node was changed.
+    ConfigChanged {
+        directive: String,
+        /// The new value. Passwords are omitted.
+        value: String,
+    },
+    /// This node has taken a snapshot of its shard.
+    SnapshotTaken {
+        /// The last index of the log in it.
+        index: u64,
+        /// The duration, if the snapshot was requested by a command.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        took_ms: Option<u64>,
+    },
+    /// A requested snapshot has failed.
+    SnapshotFailed,
+    /// Verification found that replicas of this node's shard have diverged.
+    ReplicasDiffer {
+        /// The log index at which the states were compared.
+        index: u64,
+        /// The replicas that differ from the majority.
+        wrong: Vec<EventNode>,
+        /// The replicas that differ from each other if no majority agrees.
+        at_odds: Vec<EventNode>,
+    },
+    /// A cluster expects a member at the address of this standalone node, which stopped serving.
+    NodeClaimed {
+        /// The ID of that cluster.
+        cluster: String,
+    },
+    /// This node acknowledged writes that its shard does not have.
+    WritesLost {
+        /// The directory on this node that holds a copy of them.
+        path: String,
+    },
+    /// This node discarded entries from before its restart that the new leader did not have. They
+    /// were acknowledged only if a majority has lost writes.
+    EntriesDiscarded {
+        /// The directory on this node that holds a copy of them.
+        path: String,
+    },
+    /// This node has lost state, and does not vote until it has caught up.
+    StateLost {
+        /// `topology`, or the ID of the shard.
+        group: String,
+        /// Describes the missing state.
+        reason: String,
+    },
+    /// This node has caught up after losing state.
+    CaughtUp {
+        /// `topology`, or the ID of the shard.
+        group: String,
+    },
+    /// Events were dropped because the queue was full.
+    EventsLost {
+        count: u64,
+    },
+}
+
+/// Identifies a node in an event.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct EventNode {
+    pub id: String,
+    /// The node's client address at the time of the event.
+    pub address: String,
+}
+
+impl EventNode {
+    pub fn of(node: &Node) -> Self {
+        EventNode { id: node.id.to_string(), address: format!("{}:{}", node.host, node.port) }
+    }
+}
+
+impl Event {
+    /// Builds an [`Event::ConfigChanged`], truncating a long value.
+    pub fn config_changed(directive: &str, value: &str) -> Self {
+        let value = value.chars().take(TEXT_CHARS_MAX).collect();
+        Event::ConfigChanged { directive: directive.to_owned(), value }
+    }
+
+    /// Whether other nodes also observe and record this event.
+    pub fn is_cluster_wide(&self) -> bool {
+        match self {
+            Event::NodeLost { .. }
+            | Event::NodeFound { .. }
+            | Event::ClusterFormed { .. }
+            | Event::NodeJoined { .. }
+            | Event::NodeLeft { .. }
+            | Event::NodeMoved { .. }
+            | Event::SlotsMoved { .. }
+            | Event::MigrationBegun { .. }
+            | Event::MigrationRepeated { .. }
+            | Event::MigrationCancelled { .. }
+            | Event::ReplicasDiffer { .. } => true,
+            Event::Started { .. }
+            | Event::Stopped { .. }
+            | Event::LeaderElected { .. }
+            | Event::ConfigChanged { .. }
+            | Event::SnapshotTaken { .. }
+            | Event::SnapshotFailed
+            | Event::NodeClaimed { .. }
+            | Event::WritesLost { .. }
+            | Event::EntriesDiscarded { .. }
+            | Event::StateLost { .. }
+            | Event::CaughtUp { .. }
+            | Event::EventsLost { .. } => false,
+        }
+    }
+}
+
+impl fmt::Display for EventNode {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.address)
+    }
+}
+
+/// Formats the event as one human-readable line.
+impl fmt::Display for Event {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Event::Started { version } => write!(f, "started, release {version}"),
+            Event::Stopped { reason } => write!(f, "stopped: {reason}"),
+            Event::LeaderElected { node, shard, term, leaderless_ms } => {
+                // A node outside any cluster does not know its host. Viewers name the reporting node.
+                if !node.address.starts_with(':') || node.address.starts_with("::") {
+                    write!(f, "{node} ")?;
+                }
+                write!(f, "leads shard {} in term {term}", short(*shard))?;
+                let after = |ms| write!(f, ", after {ms} ms without a leader");
+                leaderless_ms.map_or(Ok(()), after)
+            }
+            Event::NodeLost { node } => write!(f, "{node} is unreachable"),
+            Event::NodeFound { node, silent_ms } => {
+                write!(f, "{node} is reachable again")?;
+                silent_ms.map_or(Ok(()), |ms| write!(f, ", after {ms} ms"))
+            }
+            Event::ClusterFormed { nodes, shards } => {
+                write!(f, "the cluster was formed: {nodes} nodes, {shards} shards")
+            }
+            Event::NodeJoined { node, shard } => write!(f, "{node} joined shard {}", short(*shard)),
+            Event::NodeLeft { node } => write!(f, "{node} left the cluster"),
+            Event::NodeMoved { node, from } => write!(f, "{from} changed its address to {node}"),
+            Event::SlotsMoved { slots, to: Some(to) } => {
+                write!(f, "slots {slots} belong to shard {} now", short(*to))
+            }
+            Event::SlotsMoved { slots, to: None } => write!(f, "slots {slots} have no owner now"),
+            Event::MigrationBegun { job, slots, from, to } => {
+                let (from, to) = (short(*from), short(*to));
+                write!(f, "migration of slots {slots} from shard {from} to {to} started as job {job}")
+            }
+            Event::MigrationRepeated { job, attempt, reason } => {
+                write!(f, "migration job {job} started attempt {attempt}")?;
+                if reason.is_empty() { Ok(()) } else { write!(f, ": {reason}") }
+            }
+            Event::MigrationCancelled { job, slots } => {
+                write!(f, "migration of slots {slots} was canceled (job {job})")
+            }
+            Event::ConfigChanged { directive, value } => write!(f, "{directive} set to '{value}'"),
+            Event::SnapshotTaken { index, took_ms } => {
+                write!(f, "snapshot taken at index {index}")?;
+                took_ms.map_or(Ok(()), |ms| write!(f, " in {ms} ms"))
+            }
+            Event::ReplicasDiffer { index, wrong, at_odds } => {
+                let (nodes, how) = if wrong.is_empty() {
+                    (at_odds, "from each other")
+                } else {
+                    (wrong, "from its shard")
+                };
+                let nodes: Vec<_> = nodes.iter().map(ToString::to_string).collect();
+                write!(f, "as of entry {index}, the state of {} differs {how}", nodes.join(", "))
+            }
+            Event::SnapshotFailed => f.write_str("a snapshot failed; see the node's log"),
+            Event::NodeClaimed { cluster } => {
+                write!(f, "stopped serving: cluster {cluster} expects a member at this address")
+            }
+            Event::WritesLost { path } => {
+                write!(
+                    f,
+                    "acknowledged writes were lost; list them with: cluster-cli log print {path}"
+                )
+            }
+            Event::EntriesDiscarded { path } => {
+                write!(f, "unconfirmed writes were discarded; a copy is in {path}")
+            }
+            Event::StateLost { group, reason } => {
+                write!(f, "stopped voting in group {group:.8} after losing state: {reason}")
+            }
+            Event::CaughtUp { group } => write!(f, "caught up; voting in group {group:.8} again"),
+            Event::EventsLost { count } => write!(f, "{count} events were dropped"),
+        }
+    }
+}
+
+/// The first eight digits of a shard id.
+fn short(shard: ShardId) -> String {
+    shard.to_string().chars().take(8).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn node() -> EventNode {
+        EventNode { id: "0a".repeat(20), address: "10.0.0.1:6379".to_owned() }
+    }
+
+    #[test]
+    fn events_format_as_text_and_json() {
+        let shard = ShardId::new([0xab; 20]);
+        let elected =
+            |leaderless_ms| Event::LeaderElected { node: node(), shard, term: 3, leaderless_ms };
+        let (id, ab) = ("0a".repeat(20), "ab".repeat(20));
+        let node_json = format!(r#"{{"id":"{id}","address":"10.0.0.1:6379"}}"#);
+        let table = [
+            (
+                elected(Some(412)),
+                "10.0.0.1:6379 leads shard abababab in term 3, after 412 ms without a leader",
+                format!(
+                    r#"{{"event":"leader-elected","node":{node_json},"shard":"{ab}","term":3,"leaderless_ms":412}}"#
+                ),
+            ),
+            (
+                elected(None),
+                "10.0.0.1:6379 leads shard abababab in term 3",
+                format!(
+                    r#"{{"event":"leader-elected","node":{node_json},"shard":"{ab}","term":3}}"#
+                ),
+            ),
+            (
+                Event::ReplicasDiffer { index: 7, wrong: vec![node()], at_odds: Vec::new() },
+                "as of entry 7, the state of 10.0.0.1:6379 differs from its shard",
+                format!(
+                    r#"{{"event":"replicas-differ","index":7,"wrong":[{node_json}],"at_odds":[]}}"#
+                ),
+            ),
+            (
+                Event::NodeLost { node: node() },
+                "10.0.0.1:6379 is unreachable",
+                format!(r#"{{"event":"node-lost","node":{node_json}}}"#),
+            ),
+            (
+                Event::SnapshotFailed,
+                "a snapshot failed; see the node's log",
+                r#"{"event":"snapshot-failed"}"#.to_owned(),
+            ),
+        ];
+        for (event, line, json) in table {
+            assert_eq!(event.to_string(), line);
+            assert_eq!(serde_json::to_string(&event).unwrap(), json);
+            assert_eq!(serde_json::from_str::<Event>(&json).unwrap(), event);
+        }
+    }
+
+    #[test]
+    fn long_value_is_truncated_at_a_character_boundary() {
+        let event = Event::config_changed("x", &"ü".repeat(5000));
+        assert_eq!(event, Event::config_changed("x", &"ü".repeat(TEXT_CHARS_MAX)));
+    }
+}

@@ -1,0 +1,244 @@
+//! Writes the event log on a background thread.
+//!
+//! The node thread only enqueues messages. If the queue is full because the disk is slow, events
+//! are dropped and counted, and the count is recorded once there is room.
+//!
+//! The database may fail at any time, with an error or a panic. It is then set aside and a new one
+//! is created, up to [`OPEN_ATTEMPTS_MAX`] times.
+
+use std::cell::Cell;
+use std::path::{Path, PathBuf};
+use std::rc::Rc;
+use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use futures::future::LocalBoxFuture;
+use quoris_storage::event_store::Series;
+use quoris_storage::{EventStoreError, contained, event_store as storage};
+use serde::Serialize;
+use tokio::sync::oneshot;
+
+use super::sample::RESOLUTIONS;
+use super::{Event, EventLog, Query, Record, Sample, EventLogUnavailable, QueryKind};
+use crate::Clock;
+
+/// Capacity of the queue, which also buffers events until the database is open.
+const QUEUE_CAPACITY: usize = 256;
+/// Number of events retained, enough for years on a quiet cluster.
+const EVENTS_MAX: usize = 20_000;
+/// How many databases are tried before the event log is disabled.
+const OPEN_ATTEMPTS_MAX: u32 = 3;
+/// How long a shutdown waits for the queued events to be written.
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
+const READ_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// An [`EventLog`] stored on disk.
+pub struct EventLogWriter {
+    dir: PathBuf,
+    clock: Rc<dyn Clock>,
+    queue: Option<SyncSender<Message>>,
+    /// The receiving end of the queue, until the thread takes it.
+    messages: Cell<Option<Receiver<Message>>>,
+    /// Disconnected when the thread has ended.
+    ended: Cell<Option<Receiver<()>>>,
+    /// Number of dropped events that have not been reported yet.
+    lost: Cell<u64>,
+}
+
+enum Message {
+    Event(u64, Event),
+    Sample(u64, Sample),
+    Read(Query, oneshot::Sender<Vec<Record>>),
+}
+
+impl EventLogWriter {
+    /// Creates a writer for `dir`, which is not accessed until [`EventLog::open`].
+    pub fn new(dir: PathBuf, clock: Rc<dyn Clock>) -> Self {
+        let (queue, messages) = sync_channel(QUEUE_CAPACITY);
+        EventLogWriter {
+            dir,
+            clock,
+            queue: Some(queue),
+            messages: Cell::new(Some(messages)),
+            ended: Cell::default(),
+            lost: Cell::new(0),
+        }
+    }
+
+    /// Returns false if the message could not be queued.
+    fn send(&self, message: Message) -> bool {
+        let queue = self.queue.as_ref().expect("the queue is open until drop");
+        queue.try_send(message).is_ok()
+    }
+}
+
+impl EventLog for EventLogWriter {
+    fn record(&self, event: Event) {
+        let now_ms = self.clock.unix_ms();
+        let mut lost = self.lost.get();
+        let missing = Event::EventsLost { count: lost };
+        if lost > 0 && self.send(Message::Event(now_ms, missing)) {
+            lost = 0;
+        }
+        if lost > 0 || !self.send(Message::Event(now_ms, event)) {
+            lost += 1;
+        }
+        self.lost.set(lost);
+    }
+
+    fn record_sample(&self, sample: Sample) {
+        // Dropped samples are not counted.
+        let _ = self.send(Message::Sample(self.clock.unix_ms(), sample));
+    }
+
+    fn is_enabled(&self) -> bool {
+        true
+    }
+
+    #[expect(clippy::disallowed_methods, reason = "the event log thread is spawned here")]
+    fn open(&self) {
+        let Some(messages) = self.messages.take() else { return };
+        let (alive, ended) = sync_channel(0);
+        let (dir, node) = (self.dir.clone(), tracing::Span::current());
+        let thread = std::thread::Builder::new().name("quoris-journal".to_owned());
+        let started = thread.spawn(move || {
+            node.in_scope(|| run_writer(&dir, messages));
+            drop::<SyncSender<()>>(alive);
+        });
+        match started {
+            Ok(_) => self.ended.set(Some(ended)),
+            Err(error) => tracing::warn!(%error, "event log disabled: failed to start its thread"),
+        }
+    }
+
+    fn read(&self, query: Query) -> LocalBoxFuture<'static, Result<Vec<Record>, EventLogUnavailable>> {
+        let (answer, answered) = oneshot::channel();
+        if !self.send(Message::Read(query, answer)) {
+            return Box::pin(std::future::ready(Err(EventLogUnavailable)));
+        }
+        Box::pin(async move {
+            let answer = tokio::time::timeout(READ_TIMEOUT, answered).await;
+            answer.map_err(|_| EventLogUnavailable)?.map_err(|_| EventLogUnavailable)
+        })
+    }
+}
+
+impl Drop for EventLogWriter {
+    fn drop(&mut self) {
+        self.queue = None;
+        if let Some(ended) = self.ended.take()
+            && ended.recv_timeout(SHUTDOWN_TIMEOUT) == Err(RecvTimeoutError::Timeout)
+        {
+            tracing::warn!(dir = %self.dir.display(), "timed out writing the last events");
+        }
+    }
+}
+
+/// Serves the queue until it is closed or the database has failed too often.
+fn run_writer(dir: &Path, messages: Receiver<Message>) {
+    // Shared, because a thread that panics never releases what it owns.
+    let messages = Arc::new(Mutex::new(messages));
+    for _ in 0..OPEN_ATTEMPTS_MAX {
+        let (place, queue) = (dir.to_owned(), Arc::clone(&messages));
+        let problem = match contained("quoris-journal-db", move || serve(&place, &queue)) {
+            Ok(Ok(())) => return,
+            Ok(Err(EventStoreError::Database { source, .. })) => source.to_string(),
+            Ok(Err(error @ EventStoreError::Io { .. })) => {
+                tracing::warn!(%error, "event log disabled");
+                return;
+            }
+            Err(panic) => panic.to_string(),
+        };
+        match storage::EventStore::set_aside(dir) {
+            Ok(old) => tracing::warn!(path = %old.display(), error = %problem, "the event log is unreadable and was set aside; starting a new one"),
+            Err(error) => {
+                tracing::warn!(%error, "event log disabled");
+                return;
+            }
+        }
+    }
+    tracing::warn!(dir = %dir.display(), "event log disabled until the next start");
+}
+
+/// The open database and its series.
+struct Database {
+    store: storage::EventStore,
+    events: Series,
+    samples: [Series; RESOLUTIONS.len()],
+    /// Samples that are waiting to be averaged, per resolution.
+    pending: [Vec<Sample>; RESOLUTIONS.len()],
+}
+
+fn serve(dir: &Path, messages: &Mutex<Receiver<Message>>) -> Result<(), EventStoreError> {
+    let mut records = Database::open(dir)?;
+    loop {
+        // The lock is held only during `recv`, which cannot panic.
+        let next = messages.lock().unwrap_or_else(PoisonError::into_inner).recv();
+        match next {
+            Ok(Message::Event(at_ms, event)) => {
+                records.events.push(at_ms, &json(&event))?;
+                records.store.flush()?;
+            }
+            Ok(Message::Sample(at_ms, sample)) => records.add_sample(at_ms, sample)?,
+            Ok(Message::Read(query, answer)) => {
+                // The reader may have timed out.
+                let _ = answer.send(records.query(query)?);
+            }
+            Err(_) => return records.store.flush(),
+        }
+    }
+}
+
+fn json(value: &impl Serialize) -> Vec<u8> {
+    serde_json::to_vec(value).expect("all map keys are strings")
+}
+
+impl Database {
+    fn open(dir: &Path) -> Result<Self, EventStoreError> {
+        let store = storage::EventStore::open(dir)?;
+        let events = store.series("events", EVENTS_MAX)?;
+        let [a, b, c] = RESOLUTIONS.map(|span| store.series(span.name, span.kept));
+        Ok(Database { events, samples: [a?, b?, c?], store, pending: Default::default() })
+    }
+
+    fn add_sample(&mut self, at_ms: u64, mut sample: Sample) -> Result<(), EventStoreError> {
+        for (at, span) in RESOLUTIONS.iter().enumerate() {
+            let pending = &mut self.pending[at];
+            pending.push(sample);
+            if pending.len() < span.factor as usize {
+                break;
+            }
+            sample = Sample::mean(pending);
+            pending.clear();
+            self.samples[at].push(at_ms, &json(&sample))?;
+        }
+        Ok(())
+    }
+
+    fn query(&self, query: Query) -> Result<Vec<Record>, EventStoreError> {
+        let found = match query.kind {
+            QueryKind::Events => self.events.newest(query.since_ms, query.count)?,
+            QueryKind::Samples => self.query_samples(query)?,
+        };
+        let text = |json: Vec<u8>| String::from_utf8_lossy(&json).into_owned();
+        Ok(found.into_iter().map(|(id, json)| Record { id, json: text(json) }).collect())
+    }
+
+    /// Returns samples at the finest resolution available for each period.
+    fn query_samples(&self, query: Query) -> Result<storage::Records, EventStoreError> {
+        let mut found = storage::Records::new();
+        for series in &self.samples {
+            let before_ms = found.first().map_or(u64::MAX, |(id, _)| id.at_ms);
+            let mut older = series.newest(query.since_ms, usize::MAX)?;
+            older.retain(|(id, _)| id.at_ms < before_ms);
+            older.append(&mut found);
+            found = older;
+        }
+        let surplus = found.len().saturating_sub(query.count);
+        Ok(found.split_off(surplus))
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,44 @@
+//! Single-bit corruption of a closed log segment or snapshot.
+
+use std::path::{Path, PathBuf};
+
+use quoris_storage::{Disk, MemoryDisk, OpenMode};
+
+use crate::random::Random;
+
+/// The candidate directories, each with the number of newest files to skip because they are still
+/// being written.
+const DIRECTORIES: [(&str, usize); 2] = [("/data/aof", 1), ("/data/snapshots", 0)];
+
+/// A flipped bit in a file.
+#[derive(Clone, Debug)]
+pub struct Corruption {
+    path: PathBuf,
+    offset: u64,
+    mask: u8,
+}
+
+impl Corruption {
+    /// Flips a random bit in a closed file. Returns `None` if the chosen directory has no such
+    /// file.
+    pub fn inject(disk: &MemoryDisk, random: &mut Random) -> Option<Corruption> {
+        let (dir, unfinished) = *random.choose(&DIRECTORIES);
+        let mut files = disk.list(Path::new(dir)).ok()?;
+        files.truncate(files.len().saturating_sub(unfinished));
+        let path =
+            Path::new(dir).join(files.get(random.below(files.len().max(1) as u64) as usize)?);
+        let len = disk.open(&path, OpenMode::Read).ok()?.len().ok()?;
+        let mask = 1 << random.below(8);
+        let damage = Corruption { path, offset: random.below(len.max(1)), mask };
+        damage.flip(disk).then_some(damage)
+    }
+
+    /// Restores the original byte. Returns false if the file no longer exists.
+    pub fn undo(self, disk: &MemoryDisk) -> bool {
+        self.flip(disk)
+    }
+
+    fn flip(&self, disk: &MemoryDisk) -> bool {
+        disk.corrupt(&self.path, self.offset, self.mask).is_ok()
+    }
+}

@@ -1,0 +1,93 @@
+//! Crash faults: power loss, which discards unsynced data, and process kills, which do not.
+
+use std::rc::Rc;
+
+use super::{Fault, pick_index, pick_nodes};
+use crate::random::Random;
+use crate::harness::Harness;
+use crate::profile::ClusterSpec;
+
+/// These nodes lose power simultaneously.
+#[derive(Debug)]
+struct Crash(Vec<usize>);
+
+/// Every shard leader loses power.
+#[derive(Debug)]
+struct CrashLeader;
+
+/// A node loses power, provided that another node is the leader.
+#[derive(Debug)]
+struct CrashFollower(usize);
+
+/// A node's process is killed. Its unsynced writes survive.
+#[derive(Debug)]
+struct Kill(usize);
+
+pub fn crash_one(random: &mut Random, spec: ClusterSpec) -> Rc<dyn Fault> {
+    Rc::new(Crash(vec![pick_index(random, spec.nodes())]))
+}
+
+pub fn crash_majority(random: &mut Random, spec: ClusterSpec) -> Rc<dyn Fault> {
+    Rc::new(Crash(pick_nodes(random, spec.nodes(), spec.nodes() / 2 + 1)))
+}
+
+pub fn crash_all(_: &mut Random, spec: ClusterSpec) -> Rc<dyn Fault> {
+    Rc::new(Crash((0..spec.nodes()).collect()))
+}
+
+pub fn crash_leader(_: &mut Random, _: ClusterSpec) -> Rc<dyn Fault> {
+    Rc::new(CrashLeader)
+}
+
+pub fn crash_follower(random: &mut Random, spec: ClusterSpec) -> Rc<dyn Fault> {
+    Rc::new(CrashFollower(pick_index(random, spec.nodes())))
+}
+
+pub fn kill(random: &mut Random, spec: ClusterSpec) -> Rc<dyn Fault> {
+    Rc::new(Kill(pick_index(random, spec.nodes())))
+}
+
+impl Fault for Crash {
+    fn inject(&self, harness: &mut Harness) {
+        self.0.iter().for_each(|at| harness.nodes.crash(&mut harness.sim, *at));
+    }
+
+    fn heal(&self, harness: &mut Harness) {
+        harness.nodes.restart_all(&mut harness.sim);
+    }
+}
+
+impl Fault for CrashLeader {
+    fn inject(&self, harness: &mut Harness) {
+        for at in harness.nodes.leaders() {
+            harness.log(&format!("crashing leader node{at}"));
+            harness.nodes.crash(&mut harness.sim, at);
+        }
+    }
+
+    fn heal(&self, harness: &mut Harness) {
+        harness.nodes.restart_all(&mut harness.sim);
+    }
+}
+
+impl Fault for CrashFollower {
+    fn inject(&self, harness: &mut Harness) {
+        if harness.nodes.leaders().iter().any(|leader| *leader != self.0) {
+            harness.nodes.crash(&mut harness.sim, self.0);
+        }
+    }
+
+    fn heal(&self, harness: &mut Harness) {
+        harness.nodes.restart_all(&mut harness.sim);
+    }
+}
+
+impl Fault for Kill {
+    fn inject(&self, harness: &mut Harness) {
+        harness.nodes.kill(&mut harness.sim, self.0);
+    }
+
+    fn heal(&self, harness: &mut Harness) {
+        harness.nodes.restart_all(&mut harness.sim);
+    }
+}

@@ -1,0 +1,183 @@
+//! Files that are lost or restored from an older copy, up to a whole data directory.
+//!
+//! The fault sets up the case in which a loss is fatal unless it is detected: one node misses writes,
+//! the other two acknowledge them, and then one of those two loses files while the other is down.
+
+use std::cell::RefCell;
+use std::path::{Path, PathBuf};
+use std::rc::Rc;
+use std::time::Duration;
+
+use quoris_resp::Reply;
+use quoris_storage::{Disk, MemoryDisk, OpenMode, read_file};
+use tokio::time::sleep;
+
+use super::{Fault, pick_index};
+use crate::random::Random;
+use crate::harness::{Operator, Harness};
+use crate::profile::ClusterSpec;
+use crate::nodes::{BUS_PORT, PORT};
+
+const DATA: &str = "/data";
+const RETRY: Duration = Duration::from_millis(200);
+
+#[derive(Clone, Copy, Debug)]
+enum LossKind {
+    /// Removes the files whose path below the data directory starts with one of these.
+    Remove(&'static [&'static str]),
+    /// Restores such files to what they were when the fault began.
+    RollBack(&'static [&'static str]),
+    RemoveSegment,
+    TruncateSegment,
+}
+
+const LOSS_KINDS: [LossKind; 12] = [
+    LossKind::Remove(&[""]),
+    LossKind::Remove(&["aof"]),
+    LossKind::Remove(&["aof", "snapshots"]),
+    LossKind::Remove(&["aof", "shard.watermark"]),
+    LossKind::Remove(&["snapshots"]),
+    LossKind::Remove(&["meta"]),
+    LossKind::Remove(&["formation"]),
+    LossKind::RollBack(&["aof"]),
+    LossKind::RollBack(&["aof", "snapshots", "meta"]),
+    LossKind::RollBack(&["meta"]),
+    LossKind::RemoveSegment,
+    LossKind::TruncateSegment,
+];
+
+type Files = Vec<(PathBuf, Vec<u8>)>;
+
+#[derive(Debug)]
+struct Loss {
+    victim: usize,
+    kind: LossKind,
+    /// Chooses the segment and the length.
+    seed: u64,
+    /// The victim's ID and files when the fault began; `None` if the fault was skipped.
+    before: RefCell<Option<Before>>,
+}
+
+struct Before(String, Files);
+
+impl std::fmt::Debug for Before {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(&self.0)
+    }
+}
+
+pub fn lose_files(random: &mut Random, _: ClusterSpec) -> Rc<dyn Fault> {
+    let (victim, kind) = (pick_index(random, 3), *random.choose(&LOSS_KINDS));
+    Rc::new(Loss { victim, kind, seed: random.next_u64(), before: RefCell::default() })
+}
+
+impl Fault for Loss {
+    fn inject(&self, harness: &mut Harness) {
+        // Two damaged nodes in one shard would need an operator's decision.
+        let id = harness.nodes.member_id(self.victim);
+        let Some(id) = id.filter(|_| harness.operators_done() && harness.nodes.all_vote()) else {
+            return harness.nodes.restart_all(&mut harness.sim);
+        };
+        *self.before.borrow_mut() = Some(Before(id, read_all(harness.nodes.disk(self.victim))));
+        harness.nodes.crash(&mut harness.sim, (self.victim + 1) % 3);
+    }
+
+    fn heal(&self, harness: &mut Harness) {
+        let Some(Before(id, files)) = self.before.take() else { return };
+        let victim = self.victim;
+        harness.nodes.kill(&mut harness.sim, victim);
+        self.apply(harness.nodes.disk(victim), &files);
+        harness.nodes.wipe_if_refused(victim);
+        harness.nodes.restart_all(&mut harness.sim);
+        // The only intact copy stays down until the next fault.
+        harness.nodes.crash(&mut harness.sim, (victim + 2) % 3);
+        harness.spawn_operator(async move |operator| replace_if_wiped(&operator, victim, &id).await);
+    }
+}
+
+impl Loss {
+    fn apply(&self, disk: &MemoryDisk, before: &Files) {
+        let mut random = Random::new(self.seed);
+        let mut files = read_all(disk);
+        let is_in = |path: &Path, parts: &[&str]| {
+            parts.iter().any(|part| path.starts_with(Path::new(DATA).join(part)))
+        };
+        let is_segment = |at: &usize| files[*at].0.extension().is_some_and(|it| it == "aof");
+        let segments: Vec<usize> = (0..files.len()).filter(is_segment).collect();
+        match self.kind {
+            LossKind::Remove(parts) => files.retain(|(path, _)| !is_in(path, parts)),
+            LossKind::RollBack(parts) => {
+                files.retain(|(path, _)| !is_in(path, parts));
+                files.extend(before.iter().filter(|(path, _)| is_in(path, parts)).cloned());
+            }
+            _ if segments.is_empty() => {}
+            LossKind::RemoveSegment => drop(files.remove(*random.choose(&segments))),
+            LossKind::TruncateSegment => {
+                let (_, bytes) = &mut files[*random.choose(&segments)];
+                bytes.truncate(random.below(bytes.len().max(1) as u64) as usize);
+            }
+        }
+        wipe(disk);
+        for (path, bytes) in files {
+            let dir = path.parent().expect("it is below the data directory");
+            let written = disk.create_dir_all(dir).and_then(|()| {
+                let file = disk.open(&path, OpenMode::CreateNew)?;
+                file.write_all_at(&bytes, 0)?;
+                file.sync_data()?;
+                disk.sync_dir(dir)
+            });
+            written.expect("the disk works");
+        }
+    }
+}
+
+/// Visits everything below `dir`, the contents of a directory before the directory itself.
+fn walk(disk: &MemoryDisk, dir: &Path, visit: &mut impl FnMut(&Path, bool)) {
+    for path in disk.list(dir).unwrap_or_default().into_iter().map(|name| dir.join(name)) {
+        walk(disk, &path, visit);
+        visit(&path, disk.list(&path).is_ok());
+    }
+}
+
+fn read_all(disk: &MemoryDisk) -> Files {
+    let mut files = Files::new();
+    walk(disk, Path::new(DATA), &mut |path, is_dir| {
+        if !is_dir {
+            files.push((path.to_owned(), read_file(disk, path).expect("it was listed")));
+        }
+    });
+    files
+}
+
+/// Empties the data directory durably.
+pub fn wipe(disk: &MemoryDisk) {
+    walk(disk, Path::new(DATA), &mut |path, is_dir| {
+        let removed = if is_dir { disk.remove_dir(path) } else { disk.remove_file(path) };
+        removed.expect("it was listed");
+    });
+    disk.sync_dir(Path::new(DATA)).expect("the disk works");
+}
+
+/// Replaces the member `old` if its node restarts with a new ID, as `cluster-cli operate` does.
+async fn replace_if_wiped(operator: &Operator, node: usize, old: &str) {
+    let id = until_some(async || operator.send_to(node, &["CLUSTER", "MYID"]).await).await;
+    let id = id.as_str().expect("an ID is text");
+    if id == old {
+        return;
+    }
+    until_some(async || operator.send_to_any_except(node, &["CLUSTER", "FORGET", old]).await).await;
+    let (ip, port, bus_port) = (operator.ip(node), PORT.to_string(), BUS_PORT.to_string());
+    let invite = ["CLUSTER", "INVITE", id, &ip, &port, &bus_port];
+    let plan = until_some(async || operator.send_to_any_except(node, &invite).await).await;
+    let plan = plan.as_str().expect("a plan is text");
+    until_some(async || operator.send_to(node, &["CLUSTER", "FORM", plan]).await).await;
+}
+
+async fn until_some(attempt: impl AsyncFn() -> Option<Reply>) -> Reply {
+    loop {
+        if let Some(reply) = attempt().await {
+            return reply;
+        }
+        sleep(RETRY).await;
+    }
+}

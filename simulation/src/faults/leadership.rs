@@ -1,0 +1,29 @@
+//! Manual failover with `CLUSTER FAILOVER [FORCE]`.
+
+use std::rc::Rc;
+
+use super::{Fault, pick_index};
+use crate::random::Random;
+use crate::harness::Harness;
+use crate::profile::ClusterSpec;
+
+/// Asks node `to` to become the leader of its shard.
+#[derive(Debug)]
+struct TransferLeadership {
+    to: usize,
+    is_forced: bool,
+}
+
+pub fn transfer(random: &mut Random, spec: ClusterSpec) -> Rc<dyn Fault> {
+    Rc::new(TransferLeadership { to: pick_index(random, spec.nodes()), is_forced: random.percent(30) })
+}
+
+impl Fault for TransferLeadership {
+    fn inject(&self, harness: &mut Harness) {
+        let (to, force) = (self.to, self.is_forced.then_some("FORCE"));
+        harness.spawn_operator(async move |operator| {
+            let args = ["CLUSTER", "FAILOVER"].into_iter().chain(force);
+            operator.send_to(to, &args.collect::<Vec<_>>()).await;
+        });
+    }
+}

@@ -1,0 +1,70 @@
+//! Membership changes: an operator adds spare nodes and removes members.
+
+use std::rc::Rc;
+
+use quoris_resp::Reply;
+
+use super::{Fault, pick_index};
+use crate::random::Random;
+use crate::harness::{Operator, Harness};
+use crate::profile::ClusterSpec;
+use crate::nodes::{BUS_PORT, PORT};
+
+/// Adds a spare node to a shard.
+#[derive(Debug)]
+struct Add {
+    /// An index into the spare nodes, modulo their number.
+    which: usize,
+}
+
+/// Removes a member and resets it, so that it can be added again.
+#[derive(Debug)]
+struct Remove(usize);
+
+pub fn add(random: &mut Random, spec: ClusterSpec) -> Rc<dyn Fault> {
+    Rc::new(Add { which: pick_index(random, spec.nodes()) })
+}
+
+pub fn remove(random: &mut Random, spec: ClusterSpec) -> Rc<dyn Fault> {
+    Rc::new(Remove(pick_index(random, spec.nodes())))
+}
+
+impl Fault for Add {
+    fn inject(&self, harness: &mut Harness) {
+        let spares = harness.nodes.spares();
+        let Some(joining) = spares.get(self.which % spares.len().max(1)).copied() else { return };
+        harness.log(&format!("adding node{joining}"));
+        harness.spawn_operator(async move |operator| {
+            let Some(id) = operator.send_to(joining, &["CLUSTER", "MYID"]).await else { return };
+            let id = id.as_str().expect("an id is a text").to_owned();
+            let ip = operator.ip(joining);
+            let (port, bus_port) = (PORT.to_string(), BUS_PORT.to_string());
+            let invite = ["CLUSTER", "INVITE", &id, &ip, &port, &bus_port];
+            let Some(Reply::Bulk(plan)) = operator.send_to_any(&invite).await else { return };
+            let plan = String::from_utf8(plan).expect("a plan is a text");
+            if operator.send_to(joining, &["CLUSTER", "FORM", &plan]).await.is_some() {
+                operator.add_seed(joining);
+            }
+        });
+    }
+}
+
+impl Fault for Remove {
+    fn inject(&self, harness: &mut Harness) {
+        let leaving = self.0;
+        let Some(id) = harness.nodes.member_id(leaving) else { return };
+        harness.log(&format!("removing node{leaving}"));
+        harness.spawn_operator(async move |operator| {
+            if operator.send_to_any_except(leaving, &["CLUSTER", "FORGET", &id]).await.is_some() {
+                reset_node(&operator, leaving).await;
+            }
+        });
+    }
+}
+
+/// Removes the node from the seed list before resetting it. Otherwise a client could reach an empty
+/// standalone node that accepts every write.
+async fn reset_node(operator: &Operator, node: usize) {
+    operator.remove_seed(node);
+    operator.send_to(node, &["CLUSTER", "RESET"]).await;
+}

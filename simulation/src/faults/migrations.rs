@@ -1,0 +1,105 @@
+//! Slot migrations: an operator starts, cancels, pauses and resumes them.
+
+use std::rc::Rc;
+
+use quoris_topology::{SLOT_COUNT, Slot, Topology};
+
+use super::Fault;
+use crate::random::Random;
+use crate::harness::Harness;
+use crate::profile::ClusterSpec;
+
+/// Migrates the eligible slots in `first..=last` to shard `to`.
+#[derive(Debug)]
+struct Start {
+    first: u16,
+    last: u16,
+    to: usize,
+}
+
+/// Cancels all migrations that are not yet committed.
+#[derive(Debug)]
+struct Cancel;
+
+/// Pauses all migrations, and resumes them when healed.
+#[derive(Debug)]
+struct Pause;
+
+pub fn start(random: &mut Random, spec: ClusterSpec) -> Rc<dyn Fault> {
+    let [one, other] = [(); 2].map(|()| random.below(SLOT_COUNT.into()) as u16);
+    let to = random.below(spec.shards as u64) as usize;
+    Rc::new(Start { first: one.min(other), last: one.max(other), to })
+}
+
+/// Always migrates slots 0 to 15, so that slots return to a previous owner. They are usually empty.
+pub fn back_and_forth(random: &mut Random, spec: ClusterSpec) -> Rc<dyn Fault> {
+    Rc::new(Start { first: 0, last: 15, to: random.below(spec.shards as u64) as usize })
+}
+
+pub fn cancel(_: &mut Random, _: ClusterSpec) -> Rc<dyn Fault> {
+    Rc::new(Cancel)
+}
+
+pub fn pause(_: &mut Random, _: ClusterSpec) -> Rc<dyn Fault> {
+    Rc::new(Pause)
+}
+
+impl Fault for Start {
+    fn inject(&self, harness: &mut Harness) {
+        let Some(request) = harness.nodes.topology().and_then(|known| self.request(&known)) else {
+            return;
+        };
+        harness.spawn_operator(async move |operator| {
+            operator.send_to_any(&request.iter().map(String::as_str).collect::<Vec<_>>()).await;
+        });
+    }
+}
+
+impl Start {
+    /// Builds the `CLUSTER MIGRATESLOTS` command for the slots that are neither migrating nor
+    /// already on the target. Returns `None` if there are none.
+    fn request(&self, topology: &Topology) -> Option<Vec<String>> {
+        let target = topology.shards().get(self.to)?;
+        let is_eligible = |number: &u16| {
+            let slot = Slot::new(*number).expect("it was drawn among the slots");
+            let owner = topology.shard_of(slot).map(|shard| shard.id);
+            owner != Some(target.id) && topology.migration_of(slot).is_none()
+        };
+        let eligible: Vec<u16> = (self.first..=self.last).filter(is_eligible).collect();
+        let mut args = ["CLUSTER", "MIGRATESLOTS", "SLOTSRANGE"].map(str::to_owned).to_vec();
+        for range in eligible.chunk_by(|one, next| one + 1 == *next) {
+            args.extend([range[0].to_string(), range[range.len() - 1].to_string()]);
+        }
+        args.extend(["NODE".to_owned(), target.members.first()?.to_string()]);
+        (!eligible.is_empty()).then_some(args)
+    }
+}
+
+impl Fault for Cancel {
+    fn inject(&self, harness: &mut Harness) {
+        harness.spawn_operator(async |operator| {
+            operator.send_to_any(&["CLUSTER", "CANCELSLOTMIGRATIONS"]).await;
+        });
+    }
+}
+
+impl Fault for Pause {
+    fn inject(&self, harness: &mut Harness) {
+        control_all(harness, "PAUSE");
+    }
+
+    fn heal(&self, harness: &mut Harness) {
+        control_all(harness, "RESUME");
+    }
+}
+
+/// Sends `CLUSTER MIGRATION <subcommand>` for every migration that is not yet committed.
+pub fn control_all(harness: &mut Harness, subcommand: &'static str) {
+    let Some(topology) = harness.nodes.topology() else { return };
+    for job in topology.migrations().iter().filter(|job| !job.is_decided()) {
+        let id = job.id.to_string();
+        harness.spawn_operator(async move |operator| {
+            operator.send_to_any(&["CLUSTER", "MIGRATION", subcommand, "ID", &id]).await;
+        });
+    }
+}

@@ -1,0 +1,22 @@
+//! Rolling upgrades: nodes move to the latest engine version one at a time.
+
+use std::rc::Rc;
+
+use super::{Fault, pick_index};
+use crate::random::Random;
+use crate::harness::Harness;
+use crate::profile::ClusterSpec;
+
+/// Restarts this node with the latest engine version.
+#[derive(Debug)]
+struct Upgrade(usize);
+
+pub fn upgrade(random: &mut Random, spec: ClusterSpec) -> Rc<dyn Fault> {
+    Rc::new(Upgrade(pick_index(random, spec.nodes())))
+}
+
+impl Fault for Upgrade {
+    fn inject(&self, harness: &mut Harness) {
+        harness.nodes.upgrade(&mut harness.sim, self.0);
+    }
+}

@@ -1,0 +1,139 @@
+//! The harness that faults act on: the simulated network, its nodes, and simulated operators who
+//! send administrative commands.
+
+use std::cell::Cell;
+use std::rc::Rc;
+use std::time::Duration;
+
+use quoris_resp::Reply;
+use turmoil::Sim;
+
+use crate::client::query;
+use crate::trace::Trace;
+use crate::nodes::{Nodes, PORT, SeedNodes};
+
+/// The number of times an operator tries a command that fails transiently.
+const ATTEMPTS_MAX: usize = 12;
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(6);
+const RETRY_DELAY: Duration = Duration::from_millis(100);
+
+/// The parts of a run that a fault can manipulate.
+pub struct Harness {
+    pub sim: Sim<'static>,
+    pub nodes: Nodes,
+    pub trace: Trace,
+    /// The number of operator tasks spawned so far.
+    tasks_spawned: u32,
+    /// The number of operator tasks still running.
+    tasks_running: Rc<Cell<u32>>,
+}
+
+/// A simulated administrator who sends commands to nodes, with retries.
+pub struct Operator {
+    ips: Vec<String>,
+    seeds: SeedNodes,
+    trace: Trace,
+}
+
+impl Harness {
+    pub fn new(sim: Sim<'static>, nodes: Nodes) -> Harness {
+        Harness { sim, nodes, trace: Trace::default(), tasks_spawned: 0, tasks_running: Rc::default() }
+    }
+
+    /// Adds a timestamped line to the trace.
+    pub fn log(&self, message: &str) {
+        self.trace.line(self.sim.elapsed(), message);
+    }
+
+    /// Runs `run` in the background as a new turmoil client.
+    pub fn spawn_operator(&mut self, run: impl AsyncFnOnce(Operator) + 'static) {
+        let operator = Operator {
+            ips: self.nodes.ips(),
+            seeds: self.nodes.seeds(),
+            trace: self.trace.clone(),
+        };
+        self.tasks_spawned += 1;
+        self.tasks_running.set(self.tasks_running.get() + 1);
+        let running = Rc::clone(&self.tasks_running);
+        self.sim.client(format!("operator{}", self.tasks_spawned), async move {
+            run(operator).await;
+            running.set(running.get() - 1);
+            Ok(())
+        });
+    }
+
+    /// Returns whether all operator tasks have finished.
+    pub fn operators_done(&self) -> bool {
+        self.tasks_running.get() == 0
+    }
+}
+
+impl Operator {
+    /// Returns the IP address of a node.
+    pub fn ip(&self, node: usize) -> String {
+        self.ips[node].clone()
+    }
+
+    /// Adds a node to the clients' seed list.
+    pub fn add_seed(&self, node: usize) {
+        self.seeds.add(format!("{}:{PORT}", self.ips[node]));
+    }
+
+    /// Removes a node from the clients' seed list.
+    pub fn remove_seed(&self, node: usize) {
+        self.seeds.remove(&format!("{}:{PORT}", self.ips[node]));
+    }
+
+    /// Sends a command to one node. Returns `None` if it fails permanently or all attempts fail.
+    pub async fn send_to(&self, node: usize, args: &[&str]) -> Option<Reply> {
+        self.send_with_retries(args, |_| format!("{}:{PORT}", self.ips[node])).await
+    }
+
+    /// Like [`Operator::send_to`], but tries the seed nodes in rotation.
+    pub async fn send_to_any(&self, args: &[&str]) -> Option<Reply> {
+        let seeds = self.seeds.all();
+        self.send_with_retries(args, |attempt| seeds[attempt % seeds.len()].clone()).await
+    }
+
+    /// Like [`Operator::send_to_any`], but skips one node. Returns `None` if there is no other.
+    pub async fn send_to_any_except(&self, excluded: usize, args: &[&str]) -> Option<Reply> {
+        let mut seeds = self.seeds.all();
+        seeds.retain(|seed| *seed != format!("{}:{PORT}", self.ips[excluded]));
+        if seeds.is_empty() {
+            return None;
+        }
+        self.send_with_retries(args, |attempt| seeds[attempt % seeds.len()].clone()).await
+    }
+
+    async fn send_with_retries(&self, args: &[&str], address_for: impl Fn(usize) -> String) -> Option<Reply> {
+        let mut last = String::new();
+        for attempt in 0..ATTEMPTS_MAX {
+            match query(&address_for(attempt), args, REQUEST_TIMEOUT).await {
+                Ok(Reply::Error(problem)) => {
+                    // An ERR reply is permanent, unless it reports an unknown outcome, which must
+                    // be retried until it is settled.
+                    let is_final =
+                        problem.starts_with("ERR") && !problem.ends_with("may still be applied");
+                    last = problem;
+                    if is_final {
+                        break;
+                    }
+                }
+                Ok(reply) => {
+                    self.log(args, "done");
+                    return Some(reply);
+                }
+                Err(error) => last = error.to_string(),
+            }
+            tokio::time::sleep(RETRY_DELAY).await;
+        }
+        self.log(args, &last);
+        None
+    }
+
+    fn log(&self, args: &[&str], outcome: &str) {
+        let now = turmoil::sim_elapsed().unwrap_or_default();
+        let shown: String = args.join(" ").chars().take(120).collect();
+        self.trace.line(now, &format!("{shown}: {outcome}"));
+    }
+}

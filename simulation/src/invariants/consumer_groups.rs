@@ -1,0 +1,229 @@
+//! Consumer group checker (guarantees: durability, ordering).
+//!
+//! Each entry is delivered as new at most once, is claimed only after the requested idle time, and
+//! never has two owners at once. Only one `XACK` of an entry succeeds, and the entry is not
+//! delivered again afterwards. Once the group is drained, every entry has been acknowledged.
+//!
+//! The list-append checker verifies that the stream itself loses no entry. This checker assumes
+//! that all clocks agree.
+//!
+//! Sources: the Redis Streams documentation on consumer groups. The idle time acts as a lease (Gray
+//! and Cheriton, "Leases", SOSP 1989).
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::by_key;
+use crate::history::{Invocation, Operation, Completion};
+
+/// Checks every stream. Its consumer group must have been drained by the end of the history.
+///
+/// # Errors
+/// Returns a description that names the stream and the entry.
+pub fn check(history: &[Operation]) -> Result<(), String> {
+    for (key, operations) in by_key(history) {
+        check_group(&operations).map_err(|error| format!("stream {key}: {error}"))?;
+    }
+    Ok(())
+}
+
+/// A delivery of an entry to a consumer, by a read or a claim.
+#[derive(Clone, Copy)]
+struct Delivery<'a> {
+    operation: &'a Operation,
+    /// The minimum idle time of the claim in milliseconds, or `None` for a first delivery.
+    idle_ms: Option<u64>,
+    from_ms: u64,
+    until_ms: u64,
+}
+
+/// The deliveries and acknowledgments of one entry.
+#[derive(Default)]
+struct EntryHistory<'a> {
+    deliveries: Vec<Delivery<'a>>,
+    acknowledgements: Vec<&'a Operation>,
+}
+
+fn check_group(operations: &[&Operation]) -> Result<(), String> {
+    if !operations.iter().any(|op| matches!(op.invocation, Invocation::Deliver { .. })) {
+        return Ok(());
+    }
+    let mut entries = BTreeMap::<u64, EntryHistory<'_>>::new();
+    for operation in operations {
+        record(operation, &mut entries);
+        check_owners(operation)?;
+    }
+    entries.iter().try_for_each(|(value, entry)| {
+        check_deliveries(&entry.deliveries).map_err(|error| format!("{value} {error}"))?;
+        check_acknowledgements(entry).map_err(|error| format!("{value} {error}"))
+    })
+}
+
+fn record<'a>(operation: &'a Operation, entries: &mut BTreeMap<u64, EntryHistory<'a>>) {
+    let mut take = |values: &[u64], idle_ms, from_ms, until_ms| {
+        for value in values {
+            let delivery = Delivery { operation, idle_ms, from_ms, until_ms };
+            entries.entry(*value).or_default().deliveries.push(delivery);
+        }
+    };
+    match (&operation.invocation, &operation.completion) {
+        (Invocation::Deliver { at_ms }, Completion::Delivered { values, at_ms: until_ms }) => {
+            take(values, None, *at_ms, *until_ms);
+        }
+        (Invocation::Claim { idle_ms, at_ms }, Completion::Delivered { values, at_ms: until_ms }) => {
+            take(values, Some(*idle_ms), *at_ms, *until_ms);
+        }
+        (Invocation::Acknowledge(value), _) => {
+            entries.entry(*value).or_default().acknowledgements.push(operation);
+        }
+        (Invocation::Append(value), Completion::Ok) => {
+            entries.entry(*value).or_default();
+        }
+        _ => {}
+    }
+}
+
+/// Checks that each pending entry has exactly one owner within one `XINFO` reply.
+fn check_owners(operation: &Operation) -> Result<(), String> {
+    let Completion::Pending { group, consumers } = &operation.completion else { return Ok(()) };
+    let mut owned = BTreeSet::new();
+    for id in consumers.iter().flatten() {
+        if !owned.insert(id) {
+            return Err(format!("two consumers own {id}: {operation:?}"));
+        }
+    }
+    if owned != group.iter().collect() {
+        return Err(format!(
+            "the pending entries of the group and its consumers differ: {operation:?}"
+        ));
+    }
+    Ok(())
+}
+
+fn check_deliveries(deliveries: &[Delivery<'_>]) -> Result<(), String> {
+    let fresh = deliveries.iter().filter(|delivery| delivery.idle_ms.is_none()).count();
+    if fresh > 1 {
+        return Err(format!("was delivered as new {fresh} times"));
+    }
+    for (at, one) in deliveries.iter().enumerate() {
+        for other in &deliveries[at + 1..] {
+            let apart_ms = one.until_ms.max(other.until_ms) - one.from_ms.min(other.from_ms);
+            // In either order, the two deliveries must be at least the claim's idle time apart.
+            let least_ms = [one.idle_ms, other.idle_ms].into_iter().flatten().min();
+            if least_ms.is_some_and(|least_ms| apart_ms < least_ms) {
+                let [one, other] = [one, other].map(|delivery| delivery.operation);
+                return Err(format!("was claimed before its idle time elapsed: {one:?}, {other:?}"));
+            }
+        }
+    }
+    Ok(())
+}
+
+fn check_acknowledgements(entry: &EntryHistory<'_>) -> Result<(), String> {
+    let completion = |completion: Completion| move |op: &&&Operation| op.completion == completion;
+    let acknowledgements = entry.acknowledgements.iter();
+    let first = acknowledgements.clone().filter(completion(Completion::Acknowledged(true))).count();
+    if first > 1 {
+        return Err(format!("was successfully acknowledged {first} times"));
+    }
+    if first + acknowledgements.clone().filter(completion(Completion::Unknown)).count() == 0 {
+        return Err("was never acknowledged".into());
+    }
+    for done in acknowledgements.filter(|op| matches!(op.completion, Completion::Acknowledged(_))) {
+        let again = entry.deliveries.iter().find(|delivery| done.returned < delivery.operation.called);
+        if let Some(again) = again {
+            return Err(format!("was redelivered after {done:?}: {:?}", again.operation));
+        }
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn step(called: u64, invocation: Invocation, completion: Completion) -> Operation {
+        Operation { client: 0, key: "s".into(), invocation, called, returned: called + 1, completion }
+    }
+
+    fn add() -> Operation {
+        step(1, Invocation::Append(7), Completion::Ok)
+    }
+
+    fn deliver(called: u64, at_ms: u64) -> Operation {
+        let completion = Completion::Delivered { values: vec![7], at_ms: at_ms + 5 };
+        step(called, Invocation::Deliver { at_ms }, completion)
+    }
+
+    fn claim(called: u64, at_ms: u64) -> Operation {
+        let completion = Completion::Delivered { values: vec![7], at_ms: at_ms + 5 };
+        step(called, Invocation::Claim { idle_ms: 300, at_ms }, completion)
+    }
+
+    fn acknowledge(called: u64, completion: Completion) -> Operation {
+        step(called, Invocation::Acknowledge(7), completion)
+    }
+
+    const FIRST: Completion = Completion::Acknowledged(true);
+    const AGAIN: Completion = Completion::Acknowledged(false);
+
+    #[test]
+    fn detects_duplicate_first_delivery() {
+        assert!(check(&[add(), deliver(3, 10), acknowledge(9, FIRST)]).is_ok());
+        assert!(check(&[add(), deliver(3, 10), deliver(5, 900), acknowledge(9, FIRST)]).is_err());
+    }
+
+    #[test]
+    fn detects_claim_before_idle_time() {
+        let claimed =
+            |at_ms| check(&[add(), deliver(3, 10), claim(5, at_ms), acknowledge(9, FIRST)]);
+        assert!(claimed(310).is_ok());
+        assert!(claimed(290).is_err());
+        let twice = |at_ms| {
+            check(&[add(), deliver(3, 10), claim(5, 400), claim(6, at_ms), acknowledge(9, FIRST)])
+        };
+        assert!(twice(700).is_ok());
+        assert!(twice(410).is_err());
+    }
+
+    #[test]
+    fn detects_two_successful_acks() {
+        let completion = |one, other| {
+            check(&[add(), deliver(3, 10), acknowledge(5, one), acknowledge(7, other)])
+        };
+        assert!(completion(FIRST, AGAIN).is_ok());
+        assert!(completion(FIRST, FIRST).is_err());
+    }
+
+    #[test]
+    fn detects_redelivery_after_ack() {
+        for first in [FIRST, AGAIN] {
+            let unknown = acknowledge(5, Completion::Unknown);
+            let done = acknowledge(7, first);
+            let history = [add(), deliver(3, 10), unknown, done, claim(9, 900)];
+            assert!(check(&history[..4]).is_ok());
+            assert!(check(&history).is_err());
+        }
+    }
+
+    #[test]
+    fn detects_entry_that_is_never_acknowledged() {
+        assert!(check(&[add(), step(3, Invocation::Deliver { at_ms: 1 }, Completion::Unknown)]).is_err());
+        assert!(check(&[add(), deliver(3, 10), acknowledge(5, AGAIN)]).is_err());
+        assert!(check(&[add(), deliver(3, 10), acknowledge(5, Completion::Unknown)]).is_ok());
+    }
+
+    #[test]
+    fn detects_entry_with_two_owners() {
+        let shown = |group: &[&str], consumers: &[&[&str]]| {
+            let texts = |ids: &[&str]| ids.iter().map(|id| (*id).to_owned()).collect();
+            let consumers = consumers.iter().map(|ids| texts(ids)).collect();
+            let completion = Completion::Pending { group: texts(group), consumers };
+            let empty = Completion::Delivered { values: Vec::new(), at_ms: 1 };
+            check(&[step(1, Invocation::Deliver { at_ms: 1 }, empty), step(3, Invocation::ReadPending, completion)])
+        };
+        assert!(shown(&["1-0", "2-0"], &[&["2-0"], &["1-0"]]).is_ok());
+        assert!(shown(&["1-0", "2-0"], &[&["2-0", "1-0"], &["1-0"]]).is_err());
+        assert!(shown(&["1-0", "2-0"], &[&["2-0"], &[]]).is_err());
+        assert!(shown(&["1-0"], &[&["2-0"], &["1-0"]]).is_err());
+    }
+}

@@ -1,0 +1,185 @@
+//! List-append checker (guarantees: durability, ordering, linearizable reads).
+//!
+//! An acknowledged append appears exactly once, at the position reported to its client. A refused
+//! append never appears. Appends respect real-time order. A read sees every append that returned
+//! before it was called, and none that was called after it returned.
+//!
+//! The final read of each list, taken after all faults are healed, is the reference.
+//!
+//! Source: the list-append workload of Kingsbury and Alvaro, "Elle", VLDB 2020, restricted to a
+//! single list.
+
+use super::by_key;
+use crate::history::{Invocation, Operation, Completion};
+
+/// Checks every list.
+///
+/// # Errors
+/// Returns the key of the list and a description of the anomaly.
+pub fn check(history: &[Operation]) -> Result<(), String> {
+    for (key, operations) in by_key(history) {
+        check_list(&operations).map_err(|error| format!("list {key}: {error}"))?;
+    }
+    Ok(())
+}
+
+fn check_list(operations: &[&Operation]) -> Result<(), String> {
+    let reads = operations.iter().filter_map(|op| match &op.completion {
+        Completion::Lists(lists) => Some((*op, lists[0].as_slice())),
+        _ => None,
+    });
+    let reads: Vec<(&Operation, &[u64])> = reads.collect();
+    let appends: Vec<(u64, &Operation)> = operations
+        .iter()
+        .filter_map(|op| match op.invocation {
+            Invocation::Append(value) => Some((value, *op)),
+            _ => None,
+        })
+        .collect();
+    let Some((last, elements)) = reads.last() else {
+        return if appends.is_empty() { Ok(()) } else { Err("no final read".into()) };
+    };
+    for append in &appends {
+        check_append(append, elements, last.called)?;
+    }
+    for pair in elements.windows(2) {
+        check_order(pair, &appends)?;
+    }
+    reads.iter().try_for_each(|read| check_read(read, elements, &appends, &reads))
+}
+
+fn check_append(
+    (value, append): &(u64, &Operation),
+    elements: &[u64],
+    read_at: u64,
+) -> Result<(), String> {
+    let seen = elements.iter().filter(|seen| *seen == value).count();
+    match (&append.completion, seen) {
+        (Completion::Lengths(lengths), 1) if elements.get(lengths[0] as usize - 1) == Some(value) => {}
+        (Completion::Ok, 1) | (Completion::Unknown, 0 | 1) | (Completion::Refused, 0) => {}
+        (Completion::Lengths(_), 0) if append.returned > read_at => {}
+        (completion, seen) => {
+            return Err(format!("append of {value} completed as {completion:?} but appears {seen} times"));
+        }
+    }
+    Ok(())
+}
+
+/// Checks that two adjacent elements respect real-time order: the append of the second must not
+/// have returned before that of the first was called.
+fn check_order(pair: &[u64], appends: &[(u64, &Operation)]) -> Result<(), String> {
+    let find = |value| appends.iter().find(|(v, _)| *v == value).map(|(_, op)| *op);
+    let (Some(first), Some(second)) = (find(pair[0]), find(pair[1])) else {
+        return Err(format!("{pair:?} contains a value that was never appended"));
+    };
+    if second.returned < first.called {
+        return Err(format!("{} precedes {}, whose append returned earlier", pair[0], pair[1]));
+    }
+    Ok(())
+}
+
+/// Checks that a read is a prefix of the final read, is not stale, and contains no later append.
+fn check_read(
+    (read, seen): &(&Operation, &[u64]),
+    elements: &[u64],
+    appends: &[(u64, &Operation)],
+    reads: &[(&Operation, &[u64])],
+) -> Result<(), String> {
+    if !elements.starts_with(seen) {
+        return Err(format!("the read of client {} is not a prefix of the final list", read.client));
+    }
+    let appended = appends.iter().filter_map(|(_, append)| match &append.completion {
+        Completion::Lengths(lengths) => Some((*append, lengths[0] as usize)),
+        _ => None,
+    });
+    let known = appended.chain(reads.iter().map(|(read, seen)| (*read, seen.len())));
+    for (other, length) in known {
+        if other.returned < read.called && seen.len() < length {
+            return Err(format!("stale read: {read:?} after {other:?}"));
+        }
+        let is_append = matches!(other.invocation, Invocation::Append(_));
+        if is_append && read.returned < other.called && seen.len() >= length {
+            return Err(format!("future read: {read:?} before {other:?}"));
+        }
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn append(called: u64, returned: u64, value: u64, completion: Completion) -> Operation {
+        Operation { client: 0, key: "l".into(), invocation: Invocation::Append(value), called, returned, completion }
+    }
+
+    fn at(length: u64) -> Completion {
+        Completion::Lengths(vec![length])
+    }
+
+    fn read(list: &[u64]) -> Operation {
+        Operation {
+            client: 0,
+            key: "l".into(),
+            invocation: Invocation::ReadLists,
+            called: 100,
+            returned: 101,
+            completion: Completion::Lists(vec![list.to_vec()]),
+        }
+    }
+
+    #[test]
+    fn acknowledged_append_must_appear_once() {
+        let one = append(1, 2, 1, at(1));
+        assert!(check(&[one.clone(), read(&[1])]).is_ok());
+        assert!(check(&[one.clone(), read(&[])]).is_err());
+        assert!(check(&[one.clone(), read(&[1, 1])]).is_err());
+        assert!(check(&[one]).is_err(), "a list that is never read proves nothing");
+    }
+
+    #[test]
+    fn acknowledged_append_without_position_must_appear_once() {
+        let one = append(1, 2, 1, Completion::Ok);
+        assert!(check(&[one.clone(), read(&[1])]).is_ok());
+        assert!(check(&[one.clone(), read(&[])]).is_err());
+        assert!(check(&[one, read(&[1, 1])]).is_err());
+    }
+
+    #[test]
+    fn unknown_append_may_appear_at_most_once() {
+        let unknown = append(1, u64::MAX, 1, Completion::Unknown);
+        assert!(check(&[unknown.clone(), read(&[])]).is_ok());
+        assert!(check(&[unknown.clone(), read(&[1])]).is_ok());
+        assert!(check(&[unknown, read(&[1, 1])]).is_err());
+    }
+
+    #[test]
+    fn refused_append_must_not_appear() {
+        assert!(check(&[append(1, 2, 1, Completion::Refused), read(&[1])]).is_err());
+    }
+
+    #[test]
+    fn appends_must_respect_real_time_order() {
+        let (one, two) = (append(1, 2, 1, at(1)), append(3, 4, 2, at(2)));
+        assert!(check(&[one.clone(), two.clone(), read(&[1, 2])]).is_ok());
+        assert!(check(&[one, two, read(&[2, 1])]).is_err());
+    }
+
+    #[test]
+    fn detects_wrong_reported_length() {
+        let (one, two) = (append(1, 2, 1, at(1)), append(3, 4, 2, at(3)));
+        assert!(check(&[one, two, read(&[1, 2])]).is_err());
+    }
+
+    #[test]
+    fn intermediate_reads_are_checked_against_final_read() {
+        let early = |called, list: &[u64]| Operation { called, returned: called + 1, ..read(list) };
+        let (one, two) = (append(1, 2, 1, at(1)), append(5, 6, 2, at(2)));
+        let with = |middle| check(&[one.clone(), middle, two.clone(), read(&[1, 2])]);
+        assert!(with(early(3, &[1])).is_ok());
+        assert!(with(early(3, &[])).is_err(), "a stale read");
+        assert!(with(early(3, &[1, 2])).is_err(), "a read from the future");
+        assert!(with(early(7, &[1])).is_err(), "a stale read after the last append");
+        assert!(with(early(7, &[2, 1])).is_err(), "another order");
+    }
+}

@@ -1,0 +1,207 @@
+//! Slot ownership checker. According to the shard logs, a slot has at most one owner at any time
+//! and exactly one at the end of the run. A shard holds keys only of slots that it owns or is
+//! migrating.
+//!
+//! A shard owns a slot that it received at bootstrap or by migration for as long as its own log
+//! marks the slot as served. The checker runs after every simulation step and uses each shard's
+//! most advanced replica, because the others may lag.
+//!
+//! Sources: ADR 22 on slot migration, and the "disjoint shards" invariant of the Verdi and
+//! `IronFleet` sharded key-value stores (Hawblitzel et al., "`IronFleet`: Proving Practical
+//! Distributed Systems Correct", SOSP 2015, section 5.2).
+
+use std::collections::BTreeMap;
+
+use quoris_engine::{Engine, SLOT_COUNT, Slot, SlotState, SlotStates};
+use quoris_topology::Topology;
+
+/// The latest observed slot states of all shards.
+#[derive(Debug, Default)]
+pub struct SlotOwnership {
+    shards: BTreeMap<String, ShardSlots>,
+}
+
+/// The slot states of one shard as of a log index.
+#[derive(Debug)]
+struct ShardSlots {
+    index: u64,
+    states: SlotStates,
+    /// For each slot, whether the shard received it at bootstrap.
+    initial: Vec<bool>,
+}
+
+impl ShardSlots {
+    fn owns(&self, slot: Slot) -> bool {
+        let is_given = self.initial[slot.index()] || self.states.attempt(slot).is_some();
+        is_given && self.states.state(slot) == SlotState::Served
+    }
+}
+
+impl SlotOwnership {
+    /// Creates the checker from the topology of a freshly bootstrapped cluster.
+    pub fn from_topology(topology: &Topology) -> SlotOwnership {
+        let shards = topology.shards().iter().map(|shard| {
+            let mut initial = vec![false; SLOT_COUNT];
+            let slots = topology.slots_of(shard.id);
+            let slots = slots.iter().flat_map(|range| range.slots());
+            slots.for_each(|slot| initial[usize::from(slot.get())] = true);
+            (shard.id.to_string(), ShardSlots { index: 0, states: SlotStates::default(), initial })
+        });
+        SlotOwnership { shards: shards.collect() }
+    }
+
+    /// Records the slot states of a replica that has applied its log up to `index`. Ignores lagging
+    /// replicas.
+    ///
+    /// # Errors
+    /// Returns an error if a slot has several owners or the replica holds keys of a foreign slot.
+    pub fn observe(&mut self, shard: &str, index: u64, engine: &Engine) -> Result<(), String> {
+        let initial = || vec![false; SLOT_COUNT];
+        let new = || ShardSlots { index: 0, states: SlotStates::default(), initial: initial() };
+        let known = self.shards.entry(shard.to_owned()).or_insert_with(new);
+        if index <= known.index {
+            return Ok(());
+        }
+        known.index = index;
+        let states = engine.keyspace().slots();
+        if known.states == *states {
+            return Ok(());
+        }
+        known.states = states.clone();
+        self.check()?;
+        self.check_keys(shard, engine)
+    }
+
+    fn check(&self) -> Result<(), String> {
+        for slot in slots() {
+            let owners = self.shards.iter().filter(|(_, known)| known.owns(slot));
+            let owners: Vec<_> = owners.map(|(shard, known)| (shard, known.index)).collect();
+            if owners.len() > 1 {
+                return Err(format!("slot {} has several owners: {owners:?}", slot.number()));
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks that each slot is served by the shard that the topology assigns it to. Valid only
+    /// when no migration is in progress.
+    ///
+    /// # Errors
+    /// Returns an error that names an unserved slot.
+    pub fn check_served(&self, topology: &Topology) -> Result<(), String> {
+        for (shard, given) in SlotOwnership::from_topology(topology).shards {
+            let serves = |slot| self.shards.get(&shard).is_some_and(|known| known.owns(slot));
+            if let Some(slot) = slots().find(|slot| given.owns(*slot) && !serves(*slot)) {
+                return Err(format!("shard {shard} does not serve its slot {}", slot.number()));
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks that a replica holds no keys of slots that its shard neither owns nor is migrating.
+    ///
+    /// # Errors
+    /// Returns an error that names the slot.
+    pub fn check_keys(&self, shard: &str, engine: &Engine) -> Result<(), String> {
+        let Some(known) = self.shards.get(shard) else { return Ok(()) };
+        let keyspace = engine.keyspace();
+        let databases: Vec<_> = (0..keyspace.database_count())
+            .map(|number| keyspace.database(number))
+            .filter(|database| !database.is_empty())
+            .collect();
+        for slot in slots() {
+            let count: usize = databases.iter().map(|database| database.slot_len(slot)).sum();
+            let state = known.states.state(slot);
+            let is_moving = matches!(state, SlotState::Staged | SlotState::Sealed);
+            if count > 0 && !is_moving && !known.owns(slot) {
+                let number = slot.number();
+                return Err(format!(
+                    "shard {shard} holds {count} keys of slot {number}: {state:?}"
+                ));
+            }
+        }
+        Ok(())
+    }
+}
+
+fn slots() -> impl Iterator<Item = Slot> {
+    (0..SLOT_COUNT as u16).filter_map(Slot::new)
+}
+
+#[cfg(test)]
+mod tests {
+    use quoris_engine::{Interests, Seeds, Settings, Stamp};
+    use quoris_resp::encode_command;
+
+    use super::*;
+
+    /// Two shards, the first of which owns all slots.
+    fn owners() -> SlotOwnership {
+        let known = |is_first| ShardSlots {
+            index: 0,
+            states: SlotStates::default(),
+            initial: vec![is_first; SLOT_COUNT],
+        };
+        SlotOwnership {
+            shards: [("one".to_owned(), known(true)), ("two".to_owned(), known(false))].into(),
+        }
+    }
+
+    fn engine() -> Engine {
+        Engine::new(Settings::default(), Seeds { hash: [1; 16] })
+    }
+
+    fn run(engine: &mut Engine, line: &str) {
+        let mut payload = Vec::new();
+        let args: Vec<_> = line.split(' ').map(str::as_bytes).collect();
+        encode_command(&mut payload, args.into_iter());
+        let stamp = Stamp { now_ms: 1, seed: 1, engine_version: 3 };
+        let mut applying = engine.begin(stamp, Interests::default());
+        assert_eq!(applying.run_payload(&payload).expect("it is known"), 0, "{line}");
+        applying.finish();
+    }
+
+    fn change(engine: &mut Engine, word: &str) {
+        run(engine, &format!("quoris.slots {word} {} 1 100-200", "07".repeat(20)));
+    }
+
+    #[test]
+    fn correct_migration_never_has_two_owners() {
+        let (mut owners, mut source, mut target) = (owners(), engine(), engine());
+        let steps = [(2, "stage"), (1, "seal"), (2, "serve"), (1, "drop")];
+        for (index, (shard, word)) in (1..).zip(steps) {
+            let (name, engine) =
+                if shard == 1 { ("one", &mut source) } else { ("two", &mut target) };
+            change(engine, word);
+            assert_eq!(owners.observe(name, index, engine), Ok(()), "{word}");
+        }
+    }
+
+    #[test]
+    fn detects_target_serving_before_source_seals() {
+        let (mut owners, mut target) = (owners(), engine());
+        change(&mut target, "stage");
+        assert_eq!(owners.observe("two", 1, &target), Ok(()));
+        change(&mut target, "serve");
+        let error = owners.observe("two", 2, &target).expect_err("the source has not sealed them");
+        assert!(error.contains("slot 100 has several owners"), "{error}");
+    }
+
+    #[test]
+    fn ignores_lagging_replica() {
+        let (mut owners, mut source, behind) = (owners(), engine(), engine());
+        change(&mut source, "seal");
+        assert_eq!(owners.observe("one", 5, &source), Ok(()));
+        assert_eq!(owners.observe("one", 4, &behind), Ok(()));
+        assert_eq!(owners.shards["one"].states, *source.keyspace().slots());
+    }
+
+    #[test]
+    fn detects_keys_in_foreign_slot() {
+        let (owners, mut engine) = (owners(), engine());
+        run(&mut engine, "set key value");
+        assert_eq!(owners.check_keys("one", &engine), Ok(()));
+        let error = owners.check_keys("two", &engine).expect_err("it owns nothing");
+        assert!(error.contains("1 keys of slot"), "{error}");
+    }
+}

@@ -1,0 +1,98 @@
+//! Checks that all nodes have the same topology and that no replica has diverged.
+
+use std::collections::BTreeSet;
+
+use super::Finding;
+use crate::status::ClusterStatus;
+
+pub fn check(status: &ClusterStatus) -> Vec<Finding> {
+    let mut findings = check_topology(status);
+    findings.extend(check_divergence(status));
+    findings
+}
+
+fn check_topology(status: &ClusterStatus) -> Vec<Finding> {
+    let disagreeing = status.nodes.iter().filter(|answer| {
+        answer.report.as_ref().is_ok_and(|report| !report.view.agrees_with(&status.view))
+    });
+    let finding = |address| {
+        Finding::degraded(
+            format!("{address} disagrees with the newest topology"),
+            "This is normal for a moment after a change. If it persists, the node's cluster \
+             bus (client port + 10000 by default) is blocked; check the firewalls between the \
+             nodes.",
+        )
+    };
+    disagreeing.map(|answer| finding(&answer.member.address)).collect()
+}
+
+/// Reports the divergences that the replicas have found by comparing their digests.
+fn check_divergence(status: &ClusterStatus) -> Vec<Finding> {
+    let named = |field: &str| -> BTreeSet<&str> {
+        let lists = status.reports().filter_map(|report| report.cluster_info.get(field));
+        lists.flat_map(|list| list.split(',')).filter(|id| !id.is_empty()).collect()
+    };
+    let address = |id: &str| {
+        status.node(id).map_or_else(|| id.to_owned(), |answer| answer.member.address.to_string())
+    };
+    let diverged = named("cluster_nodes_wrong");
+    let differs = |id: &&str| {
+        Finding::degraded(
+            format!("{} has diverged from the other replicas of its shard", address(id)),
+            "The node has stopped serving and is rebuilding from the other replicas; the data \
+             needs no repair. The most likely cause is faulty RAM, so test that machine's \
+             memory.",
+        )
+    };
+    let mut findings: Vec<_> = diverged.iter().map(differs).collect();
+    let undecided: Vec<_> =
+        named("cluster_nodes_at_odds").difference(&diverged).map(|id| address(id)).collect();
+    if !undecided.is_empty() {
+        findings.push(Finding::degraded(
+            format!("replicas {} have diverged", undecided.join(" and ")),
+            "No quorum shows which replica is correct, so they all keep serving. Run `DEBUG \
+             DIGEST-VALUE key` on each to find the difference, then replace the faulty node.",
+        ));
+    }
+    findings
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{super::texts, *};
+    use crate::status::fixture::{status_from_view, healthy_view};
+
+    #[test]
+    fn diverged_replicas_are_reported_once() {
+        let mut status = status_from_view(healthy_view());
+        let ids: Vec<String> =
+            status.view.members().take(2).map(|member| member.id.clone()).collect();
+        for answer in &mut status.nodes[..3] {
+            let info = &mut answer.report.as_mut().expect("it answered").cluster_info;
+            info.insert("cluster_nodes_wrong".into(), ids[1].clone());
+            info.insert("cluster_nodes_at_odds".into(), String::new());
+        }
+        let found = texts(&check(&status));
+        let one = "degraded: 127.0.0.1:7001 has diverged from the other replicas of its shard";
+        assert_eq!(found, [one]);
+        for answer in &mut status.nodes[..3] {
+            let info = &mut answer.report.as_mut().expect("it answered").cluster_info;
+            info.insert("cluster_nodes_wrong".into(), String::new());
+            info.insert("cluster_nodes_at_odds".into(), ids.join(","));
+        }
+        let found = texts(&check(&status));
+        assert_eq!(found, ["degraded: replicas 127.0.0.1:7000 and 127.0.0.1:7001 have diverged"]);
+    }
+
+    #[test]
+    fn node_with_different_topology_is_reported() {
+        let mut status = status_from_view(healthy_view());
+        let stale = status.nodes[4].report.as_mut().expect("it answered");
+        stale.view.shards[0].members.swap(0, 1);
+        assert_eq!(check(&status), [], "member order is irrelevant");
+        let stale = status.nodes[4].report.as_mut().expect("it answered");
+        stale.view.shards[0].slots = vec![(0, 8190)];
+        let found = texts(&check(&status));
+        assert!(found[0].starts_with("degraded: 127.0.0.1:7004 disagrees with"), "{found:?}");
+    }
+}

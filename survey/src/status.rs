@@ -1,0 +1,368 @@
+//! The combined status of a cluster, built from what each node reports.
+//!
+//! An unreachable node is a finding, not an error, because diagnostics must work while parts of the
+//! cluster are down.
+
+use std::{collections::BTreeMap, str::FromStr};
+
+use quoris_resp::Reply;
+use tokio::time::Instant;
+
+use crate::{
+    MalformedReply,
+    address::Address,
+    endpoint::Identity,
+    health::{Group, NodeHealth},
+    reply::ReplyExt,
+    view::{Member, Role, View},
+};
+
+/// The `name:value` lines of a reply, by name.
+pub type Fields = BTreeMap<String, String>;
+
+/// One node's replies to [`COMMANDS`](crate::COMMANDS), parsed.
+#[derive(Clone, Debug)]
+pub struct NodeReport {
+    /// 40 hex digits.
+    pub id: String,
+    /// The Quoris release that the node runs.
+    pub version: String,
+    /// The number of keys in all databases.
+    pub key_count: u64,
+    /// `used_memory` from `INFO`.
+    pub memory_bytes: u64,
+    /// The topology as this node sees it.
+    pub view: View,
+    /// `CLUSTER INFO`, field by field.
+    pub cluster_info: Fields,
+    /// `INFO`, field by field.
+    pub server_info: Fields,
+    /// `CLUSTER HEALTH`, or why the node did not provide it.
+    pub health: Result<NodeHealth, String>,
+    /// When the commands were sent, for comparing clocks.
+    pub requested_at: Instant,
+}
+
+impl NodeReport {
+    /// Parses the replies to [`COMMANDS`](crate::COMMANDS), which were sent at `requested_at` to
+    /// the node at `address`.
+    ///
+    /// # Errors
+    /// Returns the first error reply, or an error if a reply is missing or malformed. A failure of
+    /// `CLUSTER HEALTH` is stored in the report instead.
+    pub fn parse(
+        replies: &[Reply],
+        address: &Address,
+        tls: bool,
+        requested_at: Instant,
+    ) -> Result<Self, MalformedReply> {
+        let [id, shards, info, server_info, health] = replies else {
+            return Err(MalformedReply(format!("{address} did not reply to every command")));
+        };
+        if let Some(error) = [id, shards, info, server_info].into_iter().find_map(Reply::as_error) {
+            return Err(MalformedReply(error.to_owned()));
+        }
+        let health = match health.as_error() {
+            Some(error) => Err(error.to_owned()),
+            None => serde_json::from_slice(health.as_bytes().unwrap_or_default())
+                .map_err(|error| error.to_string()),
+        };
+        let server_info = parse_info(server_info);
+        let identity = Identity::new(&server_info, id.text().unwrap_or_default());
+        Ok(Self {
+            id: identity.node,
+            version: server_info.get("quoris_version").cloned().unwrap_or_default(),
+            key_count: key_count(&server_info),
+            memory_bytes: info_number(&server_info, "used_memory").unwrap_or(0),
+            view: View::parse(shards, &identity.cluster, address, tls)?,
+            cluster_info: parse_info(info),
+            server_info,
+            health,
+            requested_at,
+        })
+    }
+
+    /// The IDs that the node reported for itself.
+    pub fn identity(&self) -> Identity {
+        Identity::new(&self.server_info, self.id.clone())
+    }
+
+    /// Returns the node's entry in its own view.
+    pub fn own_entry(&self) -> Option<&Member> {
+        self.view.members().find(|member| member.id == self.id)
+    }
+
+    /// The configuration epoch that the node has reached.
+    pub fn epoch(&self) -> u64 {
+        info_number(&self.cluster_info, "cluster_current_epoch").unwrap_or(0)
+    }
+
+    /// Estimates the node's wall clock at `moment`, in Unix microseconds.
+    pub fn time_at(&self, moment: Instant) -> Option<i64> {
+        let reported: u64 = info_number(&self.server_info, "server_time_usec")?;
+        let since = self.requested_at.duration_since(moment).as_micros() as i64;
+        Some(reported as i64 - since + moment.duration_since(self.requested_at).as_micros() as i64)
+    }
+}
+
+/// A cluster member and the result of querying it.
+#[derive(Debug)]
+pub struct MemberStatus {
+    /// The node's entry in [`ClusterStatus::view`].
+    pub member: Member,
+    /// Its report, or why there is none.
+    pub report: Result<NodeReport, String>,
+}
+
+/// The status of all nodes of a cluster, collected in one pass.
+#[derive(Debug)]
+pub struct ClusterStatus {
+    /// The view with the highest epoch among the nodes that responded. Its leaders are taken from
+    /// the live Raft state.
+    pub view: View,
+    /// One entry per member of `view`, in the same order.
+    pub nodes: Vec<MemberStatus>,
+}
+
+impl ClusterStatus {
+    /// Combines reports, keyed by node ID. Uses the view of `first` unless another node has a
+    /// higher epoch, so that a lagging node does not determine the result. Panics if `first` has no
+    /// report.
+    pub fn from_reports(first: &str, mut reports: BTreeMap<String, Result<NodeReport, String>>) -> Self {
+        let responses = || reports.values().filter_map(|outcome| outcome.as_ref().ok());
+        let first = responses().find(|report| report.id == first).expect("the first node has a report");
+        let newest = responses()
+            .fold(first, |best, report| if report.epoch() > best.epoch() { report } else { best });
+        let view = newest.view.clone();
+        let not_queried = || Err("not queried: the node joined while the status was being collected".into());
+        let nodes = view
+            .members()
+            .map(|member| MemberStatus {
+                member: member.clone(),
+                report: reports.remove(&member.id).unwrap_or_else(not_queried).and_then(|report| {
+                    let verified = member.endpoint().verify(&report.identity());
+                    verified.map(|()| report).map_err(|wrong| wrong.to_string())
+                }),
+            })
+            .collect();
+        let mut status = Self { view, nodes };
+        status.use_live_leaders();
+        status
+    }
+
+    /// Replaces the recorded leader of each shard by the one that its members report.
+    fn use_live_leaders(&mut self) {
+        for index in 0..self.view.shards.len() {
+            let group = Group::shard(self, &self.view.shards[index]);
+            if !group.is_known() {
+                continue;
+            }
+            let leader = group.leader().map(str::to_owned);
+            for member in &mut self.view.shards[index].members {
+                let leads = leader.as_ref() == Some(&member.id);
+                member.role = if leads { Role::Leader } else { Role::Follower };
+            }
+        }
+        for (answer, member) in self.nodes.iter_mut().zip(self.view.members()) {
+            answer.member.role = member.role;
+        }
+    }
+
+    /// The live Raft state of one member, if it reported that.
+    pub fn health(&self, id: &str) -> Option<&NodeHealth> {
+        self.report(id)?.health.as_ref().ok()
+    }
+
+    /// Whether the member has just received a new entry of its shard's log.
+    pub fn is_replicating(&self, id: &str) -> bool {
+        let shard = self.view.shard_index_of(id).map(|index| &self.view.shards[index]);
+        shard.is_some_and(|shard| Group::shard(self, shard).replicates_to(id))
+    }
+
+    pub fn node(&self, id: &str) -> Option<&MemberStatus> {
+        self.nodes.iter().find(|answer| answer.member.id == id)
+    }
+
+    /// Iterates over the reports of the nodes that responded.
+    pub fn reports(&self) -> impl Iterator<Item = &NodeReport> {
+        self.nodes.iter().filter_map(|answer| answer.report.as_ref().ok())
+    }
+
+    /// Returns a member's report, if it responded.
+    pub fn report(&self, id: &str) -> Option<&NodeReport> {
+        self.node(id)?.report.as_ref().ok()
+    }
+
+    /// Returns a follower's replication lag in log entries. Uses the leader's replication offsets
+    /// if available, and otherwise the offsets that both nodes report for themselves.
+    pub fn lag(&self, follower: &Member) -> Option<u64> {
+        let leader = self.view.shards[self.view.shard_index_of(&follower.id)?].leader()?;
+        if leader.id == follower.id {
+            return None;
+        }
+        let report = self.report(&leader.id)?;
+        let end: Option<u64> = info_number(&report.server_info, "master_repl_offset");
+        if let Some((end, offset)) = end.zip(offset_of(&report.server_info, &follower.address)) {
+            return Some(end.saturating_sub(offset));
+        }
+        let applied = |report: &NodeReport| Some(report.own_entry()?.offset as u64);
+        Some(applied(report)?.saturating_sub(applied(self.report(&follower.id)?)?))
+    }
+
+    /// The address to name in recommended commands: that of the topology leader, which needs no other
+    /// node to forward a change, or else of any node that answered.
+    pub fn contact_address(&self) -> String {
+        let leader = Group::topology(self).committer().map(|(leader, _)| leader);
+        let answered = self.nodes.iter().find(|answer| answer.report.is_ok());
+        let node = leader.or(answered.map(|answer| &answer.member));
+        node.map_or_else(String::new, |node| node.address.to_string())
+    }
+
+    /// The highest epoch that any node has reached.
+    pub fn epoch(&self) -> u64 {
+        self.reports().map(NodeReport::epoch).max().unwrap_or(0)
+    }
+}
+
+/// Finds a follower's offset in `INFO` lines such as
+/// `slave0:ip=127.0.0.1,port=7002,state=online,offset=12,lag=0`.
+fn offset_of(leader: &Fields, follower: &Address) -> Option<u64> {
+    let followers = leader.iter().filter(|(name, _)| name.starts_with("slave"));
+    followers.map(|(_, line)| line).find_map(|line| {
+        let field = |name: &str| {
+            let mut fields = line.split(',').filter_map(|field| field.split_once('='));
+            fields.find(|(field, _)| *field == name).map(|(_, value)| value)
+        };
+        let is_it =
+            field("ip")? == follower.host && field("port")?.parse().ok() == Some(follower.port);
+        is_it.then(|| field("offset")?.parse().ok())?
+    })
+}
+
+/// Parses the `name:value` lines of an `INFO` or `CLUSTER INFO` reply.
+pub fn parse_info(reply: &Reply) -> Fields {
+    let text = reply.text().unwrap_or_default();
+    let pairs = text.lines().filter_map(|line| line.split_once(':'));
+    pairs.map(|(name, value)| (name.into(), value.trim_end().into())).collect()
+}
+
+/// Parses a numeric field.
+pub fn info_number<N: FromStr>(fields: &Fields, name: &str) -> Option<N> {
+    fields.get(name)?.parse().ok()
+}
+
+/// Sums `db0:keys=3,expires=0,…` over the databases.
+pub fn key_count(info: &Fields) -> u64 {
+    let databases = info.iter().filter(|(name, _)| {
+        name.strip_prefix("db").is_some_and(|rest| rest.parse::<u32>().is_ok())
+    });
+    databases
+        .filter_map(|(_, value)| {
+            value.split(',').find_map(|part| part.strip_prefix("keys="))?.parse::<u64>().ok()
+        })
+        .sum()
+}
+
+#[cfg(any(test, feature = "fixture"))]
+pub mod fixture {
+    //! A sample cluster with two shards of three nodes, for tests.
+
+    use super::{Address, MemberStatus, Fields, Instant, Member, NodeReport, ClusterStatus, View};
+    use crate::{
+        health::{GroupHealth, NodeHealth},
+        view::{Role, Shard},
+    };
+
+    /// Returns a healthy view with ports 7000 to 7005. The first member of each shard is its
+    /// leader.
+    pub fn healthy_view() -> View {
+        let member = |port: u16, role| Member {
+            id: format!("{port:040}"),
+            cluster: String::new(),
+            shard: format!("{:x}", port - (port - 7000) % 3).repeat(10),
+            address: Address::new("127.0.0.1", port),
+            zone: String::new(),
+            role,
+            offset: 10,
+        };
+        let shard = |slots, first: u16| Shard {
+            id: format!("{first:x}").repeat(10),
+            slots: vec![slots],
+            members: vec![
+                member(first, Role::Leader),
+                member(first + 1, Role::Follower),
+                member(first + 2, Role::Follower),
+            ],
+        };
+        View { shards: vec![shard((0, 8191), 7000), shard((8192, 16383), 7003)] }
+    }
+
+    /// Returns the report of `me` for a group whose leader, if any, replicates to all running
+    /// members.
+    fn group(me: &Member, voters: &Shard, members: &[&Member]) -> GroupHealth {
+        let ids = |members: &[&Member]| members.iter().map(|it| it.id.clone()).collect::<Vec<_>>();
+        let running = |members| -> Vec<String> {
+            ids(members).into_iter().filter(|id| !id.starts_with("silent")).collect()
+        };
+        let leader = voters.leader().map(|leader| leader.id.clone());
+        let voters: Vec<&Member> = voters.members.iter().collect();
+        let has_quorum = running(&voters).len() * 2 > voters.len();
+        let commits = has_quorum && leader.as_ref() == Some(&me.id);
+        let probe = commits.then(|| running(members));
+        GroupHealth {
+            term: 1,
+            leader,
+            has_quorum,
+            voters: ids(&voters),
+            probe,
+            ..GroupHealth::default()
+        }
+    }
+
+    /// The members of the first shard are also the voters of the topology group.
+    fn health(me: &Member, view: &View) -> NodeHealth {
+        let home = &view.shards[view.shard_index_of(&me.id).expect("it is a member")];
+        NodeHealth {
+            shard: group(me, home, &home.members.iter().collect::<Vec<_>>()),
+            topology: group(me, &view.shards[0], &view.members().collect::<Vec<_>>()),
+            ..NodeHealth::default()
+        }
+    }
+
+    /// Builds the status for `view`. Nodes whose ID starts with `silent` are unreachable.
+    pub fn status_from_view(view: View) -> ClusterStatus {
+        let report = |member: &Member| NodeReport {
+            id: member.id.clone(),
+            version: "0.1.0".into(),
+            key_count: 1500,
+            memory_bytes: 1 << 20,
+            view: view.clone(),
+            cluster_info: Fields::from([("cluster_current_epoch".into(), "3".into())]),
+            server_info: Fields::new(),
+            health: Ok(health(member, &view)),
+            requested_at: Instant::now(),
+        };
+        let answer = |member: &Member| MemberStatus {
+            member: member.clone(),
+            report: if member.id.starts_with("silent") {
+                Err("no answer".into())
+            } else {
+                Ok(report(member))
+            },
+        };
+        let nodes = view.members().map(answer).collect();
+        ClusterStatus { view, nodes }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn keys_are_summed_over_databases_only() {
+        let info =
+            "# Keyspace\r\ndb0:keys=3,expires=1,avg_ttl=0\r\ndb12:keys=4\r\ndbsize:keys=9\r\n";
+        assert_eq!(key_count(&parse_info(&Reply::Bulk(info.into()))), 7);
+    }
+}

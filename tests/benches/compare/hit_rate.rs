@@ -1,0 +1,256 @@
+//! Cache hit ratio at `maxmemory` with cache-aside clients, which `GET` a key and `SET` it on a
+//! miss.
+//!
+//! All servers receive the same requests at the same time. The rate is capped because the LRU clock
+//! has a resolution of one second.
+
+use std::collections::VecDeque;
+use std::io::{Read, Write};
+use std::net::{SocketAddr, TcpStream};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result, bail};
+use quoris_resp::Reply;
+use quoris_tests::cluster::Cluster;
+
+use crate::BenchOptions;
+use crate::eviction::set_maxmemory;
+use crate::requests::{Numbered, request};
+use crate::servers::{self, Durability, quoris_arguments};
+use crate::traces::{CacheRequest, Trace, Traces};
+
+/// The memory available for data, on top of what an empty server uses. It fits at most a fifth of
+/// the keys.
+const DATA_BYTES: u64 = 32 << 20;
+const VALUE_BYTES: usize = 900;
+const PIPELINE: usize = 100;
+/// The request rate per server.
+const REQUESTS_PER_SECOND: usize = 30_000;
+
+const POLICIES: [&str; 3] = ["allkeys-lru", "allkeys-lfu", "allkeys-lrm"];
+
+/// Runs the benchmark and prints its table.
+pub fn run(options: BenchOptions) -> Result<()> {
+    println!("### Hit ratios at `maxmemory`, the same requests to both\n");
+    println!("| requests | policy | Quoris | Redis | difference |\n|---|---|---|---|---|");
+    let traces = Traces::new();
+    let seconds = if options.quick { 10 } else { 30 };
+    for trace in traces.all() {
+        let (mut servers, mut clients) = (Vec::new(), Vec::new());
+        for policy in POLICIES {
+            for server in [servers::quoris_unpinned(), servers::redis_unpinned()?] {
+                let limited = set_maxmemory(server.address, DATA_BYTES, policy);
+                // Skip policies that this build does not support.
+                clients.push(limited.and_then(|_| Client::connect(server.address)));
+                servers.push(server);
+            }
+        }
+        replay_trace(trace, &mut clients, seconds)?;
+        for (policy, pair) in POLICIES.iter().zip(clients.chunks(2)) {
+            let ratios = [&pair[0], &pair[1]].map(|client| client.as_ref().map(Client::ratio));
+            match ratios {
+                [Ok(ours), Ok(theirs)] => println!(
+                    "| {} | {policy} | {ours:.1} % | {theirs:.1} % | **{:+.1}** |",
+                    trace.name,
+                    ours - theirs
+                ),
+                [Err(error), _] | [_, Err(error)] => {
+                    println!("| {} | {policy} | {error} | | |", trace.name);
+                }
+            }
+        }
+    }
+    println!();
+    Ok(())
+}
+
+/// Sends a trace to all servers. The first half is warm-up and is not counted.
+fn replay_trace(mut trace: Trace<'_>, clients: &mut [Result<Client>], seconds: usize) -> Result<()> {
+    let batches = seconds * REQUESTS_PER_SECOND / PIPELINE;
+    let started = Instant::now();
+    for number in 0..batches {
+        if number == batches / 2 {
+            clients.iter_mut().flatten().for_each(Client::reset_counters);
+        }
+        let batch: Vec<CacheRequest> = (0..PIPELINE).map(|_| trace.next()).collect();
+        clients.iter_mut().flatten().try_for_each(|client| client.send_batch(&batch))?;
+        clients.iter_mut().flatten().try_for_each(Client::set_missing)?;
+        clients.iter_mut().flatten().try_for_each(Client::finish)?;
+        pace(started, number);
+    }
+    Ok(())
+}
+
+/// Sleeps until the batch after batch `number` is due.
+fn pace(started: Instant, number: usize) {
+    let due =
+        Duration::from_secs_f64(((number + 1) * PIPELINE) as f64 / REQUESTS_PER_SECOND as f64);
+    thread::sleep(due.saturating_sub(started.elapsed()));
+}
+
+/// Kills the leader of a three-node shard and compares the hit ratio before and after.
+pub fn over_failover(options: BenchOptions) -> Result<()> {
+    println!("### Hit ratio over a failover: three nodes, their leader is killed\n");
+    println!("| policy | before | the second after | the ten seconds after | difference |");
+    println!("|---|---|---|---|---|");
+    let traces = Traces::new();
+    for policy in &POLICIES[..2] {
+        let mut cluster = Cluster::start(1, 3, &quoris_arguments(Durability::Memory));
+        for address in cluster.addresses() {
+            set_maxmemory(address, DATA_BYTES, policy)?;
+        }
+        let mut trace = traces.zipf();
+        let leader = cluster.leaders()[0];
+        let mut client = Client::connect(cluster.nodes[leader].address())?;
+        let mut watch = |client: &mut Client, seconds: usize| -> Result<f64> {
+            client.reset_counters();
+            let started = Instant::now();
+            for number in 0..seconds * REQUESTS_PER_SECOND / PIPELINE {
+                let batch: Vec<CacheRequest> = (0..PIPELINE).map(|_| trace.next()).collect();
+                client.send_batch(&batch)?;
+                client.set_missing()?;
+                client.finish()?;
+                pace(started, number);
+            }
+            Ok(client.ratio())
+        };
+        watch(&mut client, if options.quick { 10 } else { 20 })?;
+        let before = watch(&mut client, 10)?;
+        cluster.nodes[leader].kill();
+        let successor = quoris_tests::wait::until("another node leads", || {
+            let others =
+                cluster.addresses().into_iter().enumerate().filter(|(at, _)| *at != leader);
+            others.map(|(_, address)| address).find(|address| accepts_writes(*address))
+        });
+        let mut client = Client::connect(successor)?;
+        let at_once = watch(&mut client, 1)?;
+        let later = watch(&mut client, 9)?;
+        let after = (at_once + later * 9.0) / 10.0;
+        println!(
+            "| {policy} | {before:.1} % | {at_once:.1} % | {after:.1} % | **{:+.1}** |",
+            after - before
+        );
+    }
+    println!();
+    Ok(())
+}
+
+fn accepts_writes(address: SocketAddr) -> bool {
+    let reply = quoris_tests::client::query(address, "SET who:leads you");
+    matches!(reply, Ok(Reply::Simple(_)))
+}
+
+/// A reply that the client is waiting for.
+#[derive(Clone, Copy, Debug)]
+enum ExpectedReply {
+    /// The reply to a `GET`.
+    Value(CacheRequest),
+    /// The reply to a `SET`.
+    Done,
+}
+
+/// A cache-aside client.
+struct Client {
+    stream: TcpStream,
+    out: Vec<u8>,
+    received: Vec<u8>,
+    awaited: VecDeque<ExpectedReply>,
+    value: String,
+    lookups: u64,
+    hits: u64,
+}
+
+impl Client {
+    fn connect(address: SocketAddr) -> Result<Client> {
+        let stream = TcpStream::connect(address)?;
+        stream.set_nodelay(true)?;
+        Ok(Client {
+            stream,
+            out: Vec::new(),
+            received: Vec::new(),
+            awaited: VecDeque::new(),
+            value: "x".repeat(VALUE_BYTES),
+            lookups: 0,
+            hits: 0,
+        })
+    }
+
+    fn reset_counters(&mut self) {
+        (self.lookups, self.hits) = (0, 0);
+    }
+
+    /// Returns the hit ratio in percent.
+    fn ratio(&self) -> f64 {
+        self.hits as f64 * 100.0 / self.lookups as f64
+    }
+
+    fn send_batch(&mut self, batch: &[CacheRequest]) -> Result<()> {
+        for asked in batch {
+            if asked.writes {
+                self.set(asked.key);
+            } else {
+                request!(&mut self.out, "GET", key(asked.key));
+                self.awaited.push_back(ExpectedReply::Value(*asked));
+            }
+        }
+        self.send()
+    }
+
+    /// Reads the replies and sets the keys that missed.
+    fn set_missing(&mut self) -> Result<()> {
+        let missing = self.read_replies()?;
+        missing.into_iter().for_each(|key| self.set(key));
+        self.send()
+    }
+
+    /// Waits for the outstanding `SET` replies.
+    fn finish(&mut self) -> Result<()> {
+        self.read_replies().map(drop)
+    }
+
+    fn set(&mut self, number: u64) {
+        request!(&mut self.out, "SET", key(number), self.value.as_str());
+        self.awaited.push_back(ExpectedReply::Done);
+    }
+
+    fn send(&mut self) -> Result<()> {
+        self.stream.write_all(&self.out)?;
+        self.out.clear();
+        Ok(())
+    }
+
+    /// Reads all outstanding replies and returns the keys that missed.
+    fn read_replies(&mut self) -> Result<Vec<u64>> {
+        let (mut missing, mut at, mut chunk) = (Vec::new(), 0, vec![0; 64 * 1024]);
+        while let Some(awaited) = self.awaited.front() {
+            let Some((reply, length)) = Reply::parse(&self.received[at..])? else {
+                let read = self.stream.read(&mut chunk).context("read a reply")?;
+                if read == 0 {
+                    bail!("the server closed the connection");
+                }
+                self.received.extend_from_slice(&chunk[..read]);
+                continue;
+            };
+            if let Some(error) = reply.as_error() {
+                bail!("the server answered {error}");
+            }
+            if let ExpectedReply::Value(asked) = awaited {
+                let is_there = reply.as_bytes().is_some();
+                if !is_there {
+                    missing.push(asked.key);
+                }
+                self.lookups += u64::from(asked.counts);
+                self.hits += u64::from(asked.counts && is_there);
+            }
+            at += length;
+            self.awaited.pop_front();
+        }
+        self.received.clear();
+        Ok(missing)
+    }
+}
+
+fn key(number: u64) -> Numbered {
+    Numbered { prefix: "key:", number, digits: 12, suffix: "" }
+}

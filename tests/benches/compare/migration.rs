@@ -1,0 +1,234 @@
+//! Slot migration: moves a quarter of the slots between two shards under write load, using
+//! `cluster-cli` for Quoris and `redis-cli` for Redis Cluster. Measures throughput and client
+//! latency.
+
+use std::net::SocketAddr;
+use std::process::{Child, Command, Stdio};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result, ensure};
+use quoris_engine::Slot;
+use quoris_resp::Reply;
+use quoris_tests::cluster::Cluster;
+use quoris_tests::ports::free_port;
+use quoris_tests::client::{RespConnection, query, text};
+use quoris_tests::{binaries, wait};
+use tempfile::TempDir;
+
+use crate::BenchOptions;
+use crate::servers::{self, Durability, quoris_arguments};
+use crate::steady::{Sample, percentile};
+
+const VALUE_BYTES: usize = 16 * 1024;
+/// The number of migrated slots. The first of three shards owns all of them.
+const SLOTS: u16 = 4096;
+const CLIENTS: usize = 4;
+/// The interval between two writes of a client.
+const WRITE_INTERVAL: Duration = Duration::from_millis(2);
+
+/// Runs the benchmark and prints its table.
+pub fn run(options: BenchOptions) -> Result<()> {
+    let keys = if options.quick { 1 << 14 } else { 1 << 16 };
+    let megabytes = (keys as usize * VALUE_BYTES) >> 20;
+    println!(
+        "### Migrating a quarter of {megabytes} MB between two shards under write load\n"
+    );
+    println!("| cluster | MB/s | p50 | p99 | slowest write | errors |\n|---|---|---|---|---|---|");
+    let ours = Cluster::start(3, 1, &quoris_arguments(Durability::Memory));
+    let addresses = ours.addresses();
+    row("Quoris", &addresses, keys, &|| {
+        let mut command = Command::new(binaries::cli());
+        let [from, to] = [addresses[0].to_string(), addresses[1].to_string()];
+        command.args(["reshard", "--yes", "--node", &from, "--to", &to]);
+        command.args(["--slots", &format!("0-{}", SLOTS - 1)]);
+        command
+    })?;
+    drop(ours);
+    let theirs = Masters::start()?;
+    let ids: Result<Vec<String>> =
+        theirs.addresses.iter().map(|node| Ok(text(&query(*node, "CLUSTER MYID")?))).collect();
+    let ids = ids?;
+    row("Redis", &theirs.addresses, keys, &|| {
+        let mut command = Command::new("redis-cli");
+        command.args(["--cluster", "reshard", &theirs.addresses[0].to_string(), "--cluster-yes"]);
+        command.args(["--cluster-from", &ids[0], "--cluster-to", &ids[1]]);
+        command.args(["--cluster-slots", &SLOTS.to_string()]);
+        command
+    })?;
+    println!();
+    Ok(())
+}
+
+fn row(name: &str, nodes: &[SocketAddr], keys: u64, tool: &dyn Fn() -> Command) -> Result<()> {
+    let mut client = Client::new(nodes[0]);
+    for key in 0..keys {
+        let answer = client.set(&key_of(key))?;
+        ensure!(answer == "OK", "filling: {answer}");
+    }
+    let moving: Vec<String> =
+        (0..keys).map(key_of).filter(|key| Slot::of_key(key.as_bytes()).number() < SLOTS).collect();
+    let (moving, stop) = (Arc::new(moving), Arc::new(AtomicBool::new(false)));
+    let clients: Vec<_> = (0..CLIENTS)
+        .map(|first| {
+            let (moving, stop, node) = (moving.clone(), stop.clone(), nodes[0]);
+            thread::spawn(move || write(node, &moving, first, &stop))
+        })
+        .collect();
+    thread::sleep(Duration::from_secs(1));
+    let quiet = Instant::now();
+    thread::sleep(Duration::from_secs(5));
+    let started = Instant::now();
+    let output = tool().stdin(Stdio::null()).output().context("start the tool")?;
+    let result = Instant::now();
+    thread::sleep(Duration::from_millis(200));
+    stop.store(true, Ordering::Relaxed);
+    let (mut samples, mut errors) = (Vec::new(), 0);
+    for client in clients {
+        let (seen, refused) = client.join().expect("a client does not panic")?;
+        samples.extend(seen);
+        errors += refused;
+    }
+    let response = String::from_utf8_lossy(&output.stderr);
+    ensure!(output.status.success(), "resharding failed: {response}");
+    let cell = |share| {
+        let of = |range| percentile(&samples, range, share).as_secs_f64() * 1000.0;
+        format!("{:.2} → {:.2} ms", of([quiet, started]), of([started, result]))
+    };
+    let megabytes = (moving.len() * VALUE_BYTES) as f64 / f64::from(1 << 20);
+    println!(
+        "| {name} | {:.0} | {} | {} | {} | {errors} |",
+        megabytes / (result - started).as_secs_f64(),
+        cell(0.5),
+        cell(0.99),
+        cell(0.999_999)
+    );
+    Ok(())
+}
+
+fn key_of(number: u64) -> String {
+    format!("key:{number:012}")
+}
+
+/// Writes until `stop` is set. Returns the latency samples and the number of errors.
+fn write(
+    node: SocketAddr,
+    keys: &[String],
+    first: usize,
+    stop: &AtomicBool,
+) -> Result<(Vec<Sample>, u64)> {
+    let mut client = Client::new(node);
+    let (mut samples, mut errors, mut due) = (Vec::new(), 0, Instant::now());
+    for key in keys.iter().cycle().skip(first * keys.len() / CLIENTS) {
+        if stop.load(Ordering::Relaxed) {
+            break;
+        }
+        thread::sleep(due.saturating_duration_since(Instant::now()));
+        errors += u64::from(client.set(key)? != "OK");
+        samples.push((due, due.elapsed()));
+        due += WRITE_INTERVAL;
+    }
+    Ok((samples, errors))
+}
+
+/// A client that follows `MOVED` and `ASK` redirects.
+struct Client {
+    connections: Vec<(SocketAddr, RespConnection)>,
+    /// The target of the last `MOVED` redirect.
+    owner: SocketAddr,
+    value: String,
+}
+
+impl Client {
+    fn new(owner: SocketAddr) -> Client {
+        Client { connections: Vec::new(), owner, value: "x".repeat(VALUE_BYTES) }
+    }
+
+    /// Sets a key, following redirects, and returns the final reply.
+    fn set(&mut self, key: &str) -> Result<String> {
+        let (mut node, mut asking) = (self.owner, false);
+        for _ in 0..16 {
+            let value = std::mem::take(&mut self.value);
+            let conn = self.connection(node)?;
+            if asking {
+                conn.call(&["ASKING"])?;
+            }
+            let reply = conn.call(&["SET", key, &value]);
+            self.value = value;
+            let answer = match reply? {
+                Reply::Error(error) => error,
+                reply => return Ok(text(&reply)),
+            };
+            let mut words = answer.split_whitespace();
+            let (kind, target) = (words.next(), words.nth(1).and_then(|node| node.parse().ok()));
+            match (kind, target) {
+                (Some("MOVED"), Some(target)) => {
+                    (self.owner, node, asking) = (target, target, false);
+                }
+                (Some("ASK"), Some(target)) => (node, asking) = (target, true),
+                _ => return Ok(answer),
+            }
+        }
+        Ok("too many redirects".to_owned())
+    }
+
+    fn connection(&mut self, node: SocketAddr) -> Result<&mut RespConnection> {
+        let at = self.connections.iter().position(|(open, _)| *open == node);
+        let at = if let Some(at) = at {
+            at
+        } else {
+            self.connections.push((node, RespConnection::connect(node)?));
+            self.connections.len() - 1
+        };
+        Ok(&mut self.connections[at].1)
+    }
+}
+
+/// A Redis Cluster of three masters without replicas.
+struct Masters {
+    addresses: Vec<SocketAddr>,
+    processes: Vec<Child>,
+    dirs: Vec<TempDir>,
+}
+
+impl Masters {
+    fn start() -> Result<Masters> {
+        let mut masters =
+            Masters { addresses: Vec::new(), processes: Vec::new(), dirs: Vec::new() };
+        for _ in 0..3 {
+            let (dir, port, bus) = (TempDir::new()?, free_port(), free_port());
+            let mut command = Command::new(servers::redis_program());
+            command.args(["--port", &port.to_string(), "--cluster-port", &bus.to_string()]);
+            command.args(["--save", "", "--appendonly", "no", "--cluster-enabled", "yes"]);
+            command.arg("--dir").arg(dir.path()).stdout(Stdio::null());
+            masters.processes.push(command.spawn().context("start redis-server")?);
+            let address = SocketAddr::from(([127, 0, 0, 1], port));
+            wait::until("redis-server answers", || query(address, "PING").ok());
+            masters.addresses.push(address);
+            masters.dirs.push(dir);
+        }
+        let mut create = Command::new("redis-cli");
+        create.args(["--cluster", "create", "--cluster-yes"]);
+        create.args(masters.addresses.iter().map(SocketAddr::to_string));
+        let output = create.output().context("start redis-cli")?;
+        ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stdout));
+        wait::until("the cluster of redis-server serves all slots", || {
+            let well = |node: &SocketAddr| {
+                query(*node, "CLUSTER INFO").is_ok_and(|info| text(&info).contains("state:ok"))
+            };
+            masters.addresses.iter().all(well).then_some(())
+        });
+        Ok(masters)
+    }
+}
+
+impl Drop for Masters {
+    fn drop(&mut self) {
+        for process in &mut self.processes {
+            let _ = process.kill();
+            let _ = process.wait();
+        }
+    }
+}

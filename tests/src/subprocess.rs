@@ -1,0 +1,82 @@
+//! Runs a subprocess to completion and captures its output.
+
+use std::fs::File;
+use std::io::{Read as _, Seek as _, Write as _};
+use std::process::{Child, Command};
+
+use crate::{binaries, wait};
+
+/// The exit status and output of a finished process.
+#[derive(Debug)]
+pub struct ProcessOutput {
+    /// The command line.
+    pub program: String,
+    /// The exit code, or `None` if a signal killed the process.
+    pub code: Option<i32>,
+    pub stdout: String,
+    pub stderr: String,
+}
+
+impl ProcessOutput {
+    /// Asserts that the exit code is 0 and returns stdout.
+    pub fn success(self) -> String {
+        assert_eq!(self.code, Some(0), "{self:#?}");
+        self.stdout
+    }
+}
+
+/// Runs a program from `PATH` with `input` as its stdin.
+pub fn run(program: &str, arguments: &[&str], input: &str) -> ProcessOutput {
+    let mut command = Command::new(program);
+    command.args(arguments);
+    run_command(command, input)
+}
+
+/// Runs `cluster-cli`.
+pub fn cli(arguments: &[&str]) -> ProcessOutput {
+    let mut command = Command::new(binaries::cli());
+    command.args(arguments);
+    run_command(command, "")
+}
+
+/// Runs `command` with `input` as its stdin. Panics if it does not exit in time.
+pub fn run_command(mut command: Command, input: &str) -> ProcessOutput {
+    let program = format!("{command:?}");
+    let (stdin, stdout, stderr) = (file_with(input), file_with(""), file_with(""));
+    let share = |file: &File| file.try_clone().expect("a file can be shared");
+    command.stdin(stdin).stdout(share(&stdout)).stderr(share(&stderr));
+    let started = command.spawn();
+    let process = started.unwrap_or_else(|error| panic!("{program}: {error}: run make tools"));
+    let mut process = KillOnDrop(process);
+    let status = wait::try_until(|| process.0.try_wait().expect("a child process"));
+    let Some(status) = status else {
+        let (out, err) = (read_all(stdout), read_all(stderr));
+        panic!("{program} did not exit\nstdout: {out}\nstderr: {err}");
+    };
+    ProcessOutput { program, code: status.code(), stdout: read_all(stdout), stderr: read_all(stderr) }
+}
+
+/// Kills the child process when dropped.
+struct KillOnDrop(Child);
+
+impl Drop for KillOnDrop {
+    fn drop(&mut self) {
+        // The process is still running only after a timeout.
+        let _ = self.0.kill();
+        let _ = self.0.wait();
+    }
+}
+
+fn file_with(text: &str) -> File {
+    let mut file = tempfile::tempfile().expect("a temporary file can be made");
+    file.write_all(text.as_bytes()).expect("it takes a text");
+    file.rewind().expect("it is a file");
+    file
+}
+
+fn read_all(mut file: File) -> String {
+    let mut bytes = Vec::new();
+    file.rewind().expect("it is a file");
+    file.read_to_end(&mut bytes).expect("read file");
+    String::from_utf8_lossy(&bytes).into_owned()
+}

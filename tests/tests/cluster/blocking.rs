@@ -1,0 +1,107 @@
+//! Blocked clients across leadership transfers and leader crashes.
+
+use std::net::SocketAddr;
+
+use quoris_resp::Reply;
+use quoris_tests::cluster::Cluster;
+use quoris_tests::subprocess::cli;
+use quoris_tests::wait;
+use quoris_tests::client::{RespConnection, query, text};
+
+use super::CLUSTER;
+
+const ROUNDS: usize = 3;
+
+/// Sends a request and waits until one more client of the node is blocked.
+pub fn block(address: SocketAddr, before: &[&str], line: &str) -> RespConnection {
+    let mut conn = RespConnection::connect(address).expect("the node listens");
+    for line in before {
+        assert_eq!(text(&call(&mut conn, line)), "OK");
+    }
+    let blocked = blocked_clients(address).expect("a reply") + 1;
+    conn.send(format!("{line}\r\n").as_bytes()).expect("the node reads");
+    wait::until("the client is blocked", || {
+        (blocked_clients(address) == Some(blocked)).then_some(())
+    });
+    conn
+}
+
+fn blocked_clients(address: SocketAddr) -> Option<usize> {
+    let info = text(&query(address, "INFO clients").ok()?);
+    info.split_once("blocked_clients:")?.1.lines().next()?.parse().ok()
+}
+
+pub fn call(conn: &mut RespConnection, line: &str) -> Reply {
+    let args: Vec<&str> = line.split(' ').collect();
+    conn.call(&args).expect("the node answers")
+}
+
+/// Returns the entry IDs in the reply to a read of one stream.
+pub fn ids(reply: &Reply) -> Vec<String> {
+    let streams = reply.as_slice().unwrap_or_else(|| panic!("there is something: {reply:?}"));
+    let entries = streams[0].as_slice().and_then(|pair| pair[1].as_slice());
+    let id = |entry: &Reply| text(&entry.as_slice().expect("an id and fields")[0]);
+    entries.expect("a list of entries").iter().map(id).collect()
+}
+
+fn leader(cluster: &Cluster, key: &str) -> SocketAddr {
+    cluster.nodes[cluster.leader_of(&format!("none:{{{key}}}"))].address()
+}
+
+#[test]
+fn blocked_clients_are_released_on_leadership_transfer() {
+    CLUSTER.with_cluster(|cluster| {
+        let key = "waiting:moves";
+        let address = leader(cluster, key);
+        query(address, &format!("XGROUP CREATE {key} g $ MKSTREAM")).expect("it is made");
+        let lines = [
+            format!("XREAD BLOCK 0 STREAMS {key} $"),
+            format!("XREADGROUP GROUP g c BLOCK 0 STREAMS {key} >"),
+            format!("BLPOP {{{key}}}:list 0"),
+        ];
+        let waiting: Vec<RespConnection> = lines.iter().map(|line| block(address, &[], line)).collect();
+        let new = cluster.followers_of(&format!("none:{{{key}}}"))[0];
+        cli(&["failover", "--yes", &cluster.nodes[new].address().to_string()]).success();
+        for mut conn in waiting {
+            let reported = text(&conn.reply().expect("a reply"));
+            assert!(reported.starts_with("UNBLOCKED ") || reported.starts_with("MOVED "), "{reported}");
+        }
+        let address = leader(cluster, key);
+        let mut consumer = block(address, &[], &lines[1]);
+        query(address, &format!("XADD {key} 1-1 f v")).expect("it is added");
+        assert_eq!(ids(&consumer.reply().expect("a reply")), ["1-1"]);
+    });
+}
+
+#[test]
+fn stream_entry_is_delivered_once_across_leader_crashes() {
+    CLUSTER.with_cluster(|cluster| {
+        let key = "waiting:dies";
+        let address = leader(cluster, key);
+        query(address, &format!("XGROUP CREATE {key} g $ MKSTREAM")).expect("it is made");
+        let line = format!("XREADGROUP GROUP g c BLOCK 0 STREAMS {key} >");
+        for round in 1..=ROUNDS {
+            let key_of_shard = format!("none:{{{key}}}");
+            let dying = cluster.leader_of(&key_of_shard);
+            let mut gone = block(cluster.nodes[dying].address(), &[], &line);
+            // A reader on a follower stays blocked, even if that follower becomes leader.
+            let follower = cluster.nodes[cluster.followers_of(&key_of_shard)[0]].address();
+            let read = format!("XREAD BLOCK 0 STREAMS {key} $");
+            let mut reader = block(follower, &["READONLY"], &read);
+            cluster.nodes[dying].kill();
+            gone.reply().expect_err("its node is gone");
+            cluster.wait_until_healthy();
+            let address = leader(cluster, key);
+            let mut consumer = block(address, &[], &line);
+            let id = format!("{round}-1");
+            query(address, &format!("XADD {key} {id} f v")).expect("it is added");
+            assert_eq!(ids(&consumer.reply().expect("a reply")), [&*id]);
+            assert_eq!(ids(&reader.reply().expect("a reply")), [&*id]);
+            let pending = query(address, &format!("XPENDING {key} g")).expect("it is counted");
+            let count = pending.as_slice().and_then(|parts| parts[0].as_integer());
+            assert_eq!(count, Some(round as i64), "{pending:?}");
+            cluster.nodes[dying].restart();
+            cluster.wait_until_healthy();
+        }
+    });
+}

@@ -1,0 +1,76 @@
+//! The controller (`cluster-cli operate`) reconciles the cluster with a node list under write load.
+
+use quoris_tests::cluster::Cluster;
+use quoris_tests::node::Node;
+use quoris_tests::subprocess::{ProcessOutput, cli};
+use quoris_tests::wait;
+use quoris_tests::client::query;
+
+use super::writer::Writer;
+
+/// Runs one reconciliation with `nodes` as the desired membership.
+fn operate(nodes: &[Node]) -> ProcessOutput {
+    let addresses: Vec<String> = nodes.iter().map(|node| node.address().to_string()).collect();
+    let names = addresses.iter().map(String::as_str);
+    cli(&["operate", "--once"].into_iter().chain(names).collect::<Vec<_>>())
+}
+
+/// Reconciles and waits for a healthy cluster of `shards` shards.
+fn reconcile(shards: usize, nodes: Vec<Node>) -> Cluster {
+    operate(&nodes).success();
+    let cluster = Cluster::from_nodes(shards, nodes);
+    cluster.wait_until_healthy();
+    cluster
+}
+
+#[test]
+fn controller_reconciles_membership() {
+    let arguments = ["--cluster-node-timeout", "1000"];
+    let start = || Node::start(&arguments);
+    let mut cluster = reconcile(1, vec![start(), start(), start()]);
+    let writer = Writer::start(&cluster, "operated");
+
+    // One node restarts with an empty data directory.
+    let lost = &mut cluster.nodes[2];
+    lost.kill();
+    let waiting = operate(&cluster.nodes);
+    assert!(waiting.stderr.contains("is the node running?"), "{waiting:?}");
+    let lost = &mut cluster.nodes[2];
+    std::fs::remove_dir_all(lost.data()).expect("the node has stopped");
+    std::fs::create_dir(lost.data()).expect("its place is free");
+    lost.restart();
+    let mut nodes = reconcile(1, cluster.nodes).nodes;
+    writer.wait_for_rounds(1);
+
+    // Six nodes form two shards.
+    nodes.extend([start(), start(), start()]);
+    let cluster = reconcile(2, nodes);
+    writer.wait_for_rounds(1);
+    writer.finish().assert_present(&cluster);
+
+    // Remove the first three nodes.
+    let writer = Writer::start(&cluster, "moved");
+    let mut nodes = cluster.nodes;
+    let left = nodes.split_off(3);
+    let cluster = reconcile(1, left);
+    for node in &nodes {
+        wait::until("it knows that it was removed", || {
+            let output = query(node.address(), "DBSIZE").ok()?;
+            output.as_error()?.contains("was removed").then_some(())
+        });
+    }
+    writer.finish().assert_present(&cluster);
+
+    // The removed nodes rejoin as a new shard.
+    let all = cluster.nodes.into_iter().chain(nodes).collect();
+    reconcile(2, all);
+}
+
+#[test]
+fn controller_rejects_incomplete_shard() {
+    let node = Node::start(&[]);
+    query(node.address(), "SET somebodys data").expect("a reply");
+    let refused = operate(&[node]);
+    assert_eq!(refused.code, Some(4), "{refused:?}");
+    assert!(refused.stderr.contains("1 nodes cannot be split into shards of 3"), "{refused:?}");
+}

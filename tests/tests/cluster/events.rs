@@ -1,0 +1,70 @@
+//! The event log, as shown by `cluster-cli log events`.
+
+use std::process::{Command, Stdio};
+
+use quoris_tests::cluster::Cluster;
+use quoris_tests::subprocess::cli;
+use quoris_tests::client::{query, text};
+use quoris_tests::{binaries, wait};
+
+/// Returns the output of `log events` for node `at`.
+fn event_history(cluster: &Cluster, at: usize) -> String {
+    cli(&["log", "events", &cluster.nodes[at].address().to_string()]).success()
+}
+
+#[test]
+fn failover_is_reported_once() {
+    let mut cluster = Cluster::start(1, 3, &[]);
+    let killed = cluster.leaders()[0];
+    let killed_address = cluster.nodes[killed].address().to_string();
+    let asked = (killed + 1) % 3;
+    let follow = Command::new(binaries::cli())
+        .args(["log", "events", "--follow", "--json", "--since", "7d"])
+        .arg(cluster.nodes[asked].address().to_string())
+        .stdout(Stdio::piped())
+        .spawn();
+    let mut follow = follow.expect("cluster-cli was built");
+
+    cluster.nodes[killed].kill();
+    let lost = format!("{killed_address} is unreachable");
+    let history = wait::until("the failure is reported", || {
+        let history = event_history(&cluster, asked);
+        (history.contains(&lost) && history.contains("ms without a leader")).then_some(history)
+    });
+    assert_eq!(history.matches(&lost).count(), 1, "{history}");
+    assert_eq!(history.matches("the cluster was formed: 3 nodes, 1 shards").count(), 1, "{history}");
+    let next = cluster.nodes[cluster.leaders()[0]].address();
+    assert!(history.contains(&format!("{next} leads shard ")), "{history}");
+    let times: Vec<_> = history.lines().filter_map(|line| line.split(' ').next()).collect();
+    assert!(times.is_sorted(), "{history}");
+
+    cluster.nodes[killed].restart();
+    let found = format!("{killed_address} is reachable again");
+    wait::until("the recovery is reported", || event_history(&cluster, asked).contains(&found).then_some(()));
+    // `--follow` has printed the same events.
+    let mut lines = std::io::BufRead::lines(std::io::BufReader::new(
+        follow.stdout.take().expect("it is piped"),
+    ));
+    let seen = lines.any(|line| line.expect("valid UTF-8").contains(&found));
+    assert!(seen, "the followed output ended early");
+    follow.kill().expect("a child process");
+    follow.wait().expect("a child process");
+}
+
+#[test]
+fn events_survive_restart() {
+    let mut cluster = Cluster::start(1, 1, &[]);
+    let node = &mut cluster.nodes[0];
+    let address = node.address();
+    let call = |line: &str| text(&query(address, line).expect("a reply"));
+    assert_eq!(call("CONFIG SET maxclients 777 requirepass secret"), "OK");
+    node.terminate().expect("it is asked to stop");
+    node.restart();
+    // The password persists across the restart.
+    let history = cli(&["log", "events", &address.to_string(), "--password", "secret"]).success();
+    for part in ["maxclients set to '777'", "requirepass set to '(redacted)'", "stopped: shutdown"]
+    {
+        assert!(history.contains(part), "{part} is not in {history}");
+    }
+    assert!(!history.contains("secret"), "{history}");
+}

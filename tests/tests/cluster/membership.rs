@@ -1,0 +1,200 @@
+//! Membership changes under write load: adding, replacing and removing nodes.
+
+use quoris_tests::cluster::Cluster;
+use quoris_tests::node::Node;
+use quoris_tests::subprocess::{cli, run};
+use quoris_tests::wait;
+use quoris_tests::client::{query, query_text, text};
+
+use super::writer::Writer;
+
+const ARGUMENTS: &[&str] = &["--cluster-node-timeout", "1000"];
+
+/// Runs `CLUSTER VERIFY` and waits until `replicas` nodes are reported equal.
+fn assert_replicas_equal(cluster: &Cluster, replicas: usize) {
+    let leader = cluster.nodes[cluster.leaders()[0]].address();
+    wait::until("verification has started", || {
+        (text(&query(leader, "CLUSTER VERIFY").ok()?) == "OK").then_some(())
+    });
+    wait::until("all replicas are equal", || {
+        let info = text(&query(leader, "CLUSTER INFO").ok()?);
+        assert!(info.contains("cluster_nodes_wrong:\r\n"), "{info}");
+        info.contains(&format!("cluster_nodes_equal:{replicas}\r\n")).then_some(())
+    });
+}
+
+#[test]
+fn standalone_node_grows_into_shard_and_shrinks_again() {
+    // Start from a standalone node that already has data.
+    let first = Node::start(ARGUMENTS);
+    assert_eq!(text(&query(first.address(), "SET old here").expect("a reply")), "OK");
+    let mut cluster = Cluster::from_nodes(1, vec![first]);
+    for _ in 0..2 {
+        cluster.join(Node::start(ARGUMENTS), "");
+    }
+    let writer = Writer::start(&cluster, "members come and go");
+    assert_replicas_equal(&cluster, 3);
+
+    // Replace a permanently failed node with an empty one.
+    let dead = cluster.leaders()[0];
+    cluster.nodes[dead].kill();
+    writer.wait_for_rounds(1);
+    cluster.invite(Node::start(ARGUMENTS), "");
+    drop(cluster.forget(dead).expect("the others go on without it"));
+    cluster.wait_until_healthy();
+    writer.wait_for_rounds(1);
+    assert_replicas_equal(&cluster, 3);
+
+    // A removal that would break the quorum is rejected.
+    let stopped = (cluster.leaders()[0] + 1) % 3;
+    cluster.nodes[stopped].kill();
+    let other = (0..3).find(|at| *at != stopped && !cluster.leaders().contains(at));
+    let refused = cluster.forget(other.expect("one of three")).expect_err("two are too few");
+    assert!(refused.contains("would have no quorum"), "{refused}");
+    cluster.nodes[stopped].restart();
+    cluster.wait_until_healthy();
+
+    writer.finish().assert_present(&cluster);
+
+    // Remove the leader twice, leaving one node. Removed nodes reject requests.
+    let writer = Writer::start(&cluster, "one is left");
+    let mut left = Vec::new();
+    for _ in 0..2 {
+        let leader = cluster.leaders()[0];
+        left.push(cluster.forget(leader).expect("another one takes over"));
+        cluster.wait_until_healthy();
+    }
+    writer.finish().assert_present(&cluster);
+    assert_eq!(text(&query(cluster.nodes[0].address(), "GET old").expect("a reply")), "here");
+
+    let mut node = left.pop().expect("two have left");
+    let reply_of = |node: &Node, line: &str| {
+        text(&query(node.address(), line).unwrap_or(quoris_resp::Reply::Null))
+    };
+    wait::until("it knows that it was removed", || {
+        reply_of(&node, "GET old").starts_with("CLUSTERDOWN This node was removed").then_some(())
+    });
+    node.kill();
+    node.restart();
+    for command in ["GET old", "DBSIZE", "CLUSTER SLOTS", "SET old new"] {
+        let output = reply_of(&node, command);
+        assert!(output.starts_with("CLUSTERDOWN This node was removed"), "{command}: {output}");
+    }
+    // After a reset, the node can join again.
+    let id = reply_of(&node, "CLUSTER MYID");
+    wait::until("the reset is accepted", || {
+        let output = reply_of(&node, "CLUSTER RESET");
+        // The reset is rejected until the remaining members have completed the removal.
+        assert!(output == "OK" || output.starts_with("TRYAGAIN"), "{output}");
+        (output == "OK").then_some(())
+    });
+    wait::until("the node has a new ID", || {
+        let now = reply_of(&node, "CLUSTER MYID");
+        (now.len() == 40 && now != id).then_some(())
+    });
+    assert_eq!(reply_of(&node, "GET old"), "");
+    cluster.join(node, "");
+    assert_replicas_equal(&cluster, 2);
+}
+
+#[test]
+fn replaced_node_can_stop_immediately() {
+    let mut old = Node::start(&[]);
+    assert_eq!(text(&query(old.address(), "SET key value").expect("a reply")), "OK");
+    // The second replacement requires the topology group to have survived the first.
+    for _ in 0..2 {
+        let new = Node::start(&[]);
+        let [from, to] = [&old, &new].map(|node| node.address().to_string());
+        cli(&["replace-node", "--yes", "--node", &from, &from, &to]).success();
+        old.kill();
+        wait::until("the new node serves", || {
+            (text(&query(new.address(), "GET key").ok()?) == "value").then_some(())
+        });
+        old = new;
+    }
+}
+
+#[test]
+fn node_of_five_voter_shard_can_be_replaced() {
+    let (cluster, new) =
+        (Cluster::start(1, 5, &["--cluster-node-timeout", "2000"]), Node::start(&[]));
+    let [from, to] = [&cluster.nodes[1], &new].map(|node| node.address().to_string());
+    cli(&["replace-node", "--yes", "--node", &from, &from, &to]).success();
+    wait::until("it is one of five", || {
+        query_text(new.address(), "INFO replication").contains("quoris_voters:5").then_some(())
+    });
+}
+
+#[test]
+fn membership_changes_survive_full_restart() {
+    let mut cluster = Cluster::from_nodes(1, vec![Node::start(&[])]);
+    // Force a topology snapshot that contains only the first node.
+    for round in 0..50 {
+        let request = format!("ACL SETUSER filler reset ~{round}{}", "x".repeat(30_000));
+        assert_eq!(query_text(cluster.nodes[0].address(), &request), "OK");
+    }
+    for _ in 0..3 {
+        cluster.join(Node::start(&[]), "");
+    }
+    let [first, second] = [0, 1].map(|at| cluster.nodes[at].address().to_string());
+    cli(&["remove-node", "--yes", "--node", &second, &first]).success();
+    cluster.nodes.remove(0);
+    assert_eq!(query_text(cluster.nodes[0].address(), "ACL SETUSER default -keys"), "OK");
+    cluster.nodes.iter_mut().for_each(Node::kill);
+    for node in &mut cluster.nodes {
+        node.restart();
+        assert!(query_text(node.address(), "KEYS *").starts_with("NOPERM"), "even without a majority");
+    }
+    cluster.wait_until_healthy();
+}
+
+#[test]
+fn redis_cli_adds_and_deletes_node() {
+    let first = Node::start(ARGUMENTS);
+    let mut cluster = Cluster::from_nodes(1, vec![first]);
+    let new = Node::start(ARGUMENTS);
+    let (host, joining) = (cluster.nodes[0].address().to_string(), new.address().to_string());
+    let output = run("redis-cli", &["--cluster", "add-node", &joining, &host], "").success();
+    assert!(output.contains("New node added correctly"), "{output}");
+    cluster = Cluster::from_nodes(2, vec![cluster.nodes.remove(0), new]);
+    wait::until("both know of two masters", || {
+        let knows = |node: &Node| {
+            let nodes = text(&query(node.address(), "CLUSTER NODES").ok()?);
+            (nodes.matches("master").count() == 2).then_some(())
+        };
+        cluster.nodes.iter().all(|node| knows(node).is_some()).then_some(())
+    });
+    let id = text(&query(cluster.nodes[1].address(), "CLUSTER MYID").expect("a reply"));
+    let output = run("redis-cli", &["--cluster", "del-node", &host, &id], "").success();
+    assert!(output.contains("Sending CLUSTER RESET SOFT"), "{output}");
+    wait::until("it is alone again, under another name", || {
+        let nodes = text(&query(cluster.nodes[1].address(), "CLUSTER NODES").ok()?);
+        (nodes.lines().count() == 1 && !nodes.contains(&id)).then_some(())
+    });
+    let nodes = text(&query(cluster.nodes[0].address(), "CLUSTER NODES").expect("a reply"));
+    assert_eq!(nodes.lines().count(), 1, "{nodes}");
+}
+
+/// The node is recorded at 127.0.0.2 while it listens on all addresses, and then binds only
+/// 127.0.0.1.
+#[test]
+fn peers_discover_unannounced_address_change() {
+    let mut cluster = Cluster::from_nodes(1, vec![Node::start(ARGUMENTS)]);
+    for _ in 0..2 {
+        cluster.invite_at("127.0.0.2", Node::start(ARGUMENTS), "");
+    }
+    cluster.wait_until_healthy();
+    let moved = (cluster.leaders()[0] + 1) % 3;
+    let moved = if moved == 0 { 1 } else { moved };
+    cluster.nodes[moved].kill();
+    cluster.nodes[moved].set_arguments(&[ARGUMENTS, &["--bind", "127.0.0.1"]].concat());
+    cluster.nodes[moved].restart();
+    let now = cluster.nodes[moved].address().to_string();
+    for node in &cluster.nodes {
+        wait::until("all nodes list the new address", || {
+            let nodes = text(&query(node.address(), "CLUSTER NODES").ok()?);
+            nodes.contains(&format!(" {now}@")).then_some(())
+        });
+    }
+    cluster.wait_until_healthy();
+}

@@ -1,0 +1,118 @@
+//! Nodes that lose the unsynced tail of their log, as on power loss with `appendfsync everysec`.
+
+use std::fs;
+use std::path::Path;
+use std::process::Command;
+
+use quoris_tests::cluster::Cluster;
+use quoris_tests::node::Node;
+use quoris_tests::subprocess::cli;
+use quoris_tests::wait;
+use quoris_tests::client::{RespConnection, query, query_text, text};
+
+/// Starts a shard and returns it with the indexes of its leader and followers.
+fn shard() -> (Cluster, [usize; 3]) {
+    let arguments = ["--appendfsync", "no", "--cluster-node-timeout", "2000"];
+    let cluster = Cluster::start(1, 3, &arguments);
+    let leader = cluster.leaders()[0];
+    (cluster, [0, 1, 2].map(|step| (leader + step) % 3))
+}
+
+fn copy(from: &Path, to: &Path) {
+    assert!(Command::new("cp").arg("-r").args([from, to]).status().expect("a running process").success());
+}
+
+/// Saves the current log as the state that survives [`lose_power`].
+fn sync(node: &Node) {
+    copy(&node.data().join("aof"), &node.dir().join("synced"));
+}
+
+fn lose_power(node: &mut Node) {
+    node.kill();
+    fs::remove_dir_all(node.data().join("aof")).expect("it exists");
+    copy(&node.dir().join("synced"), &node.data().join("aof"));
+}
+
+fn write(leader: &Node, value: &str, times: usize) {
+    for _ in 0..times {
+        wait::until("the write is confirmed", || {
+            (text(&query(leader.address(), &format!("SET key {value}")).ok()?) == "OK").then_some(())
+        });
+    }
+}
+
+fn wait_for_value(node: &Node, value: &str) {
+    wait::until("the follower has the write", || {
+        let mut conn = RespConnection::connect(node.address()).ok()?;
+        conn.call(&["READONLY"]).ok()?;
+        (text(&conn.call(&["GET", "key"]).ok()?) == value).then_some(())
+    });
+}
+
+/// Makes 50 writes that the followers will lose.
+fn write_unsynced(cluster: &Cluster, leader: usize, followers: [usize; 2]) {
+    write(&cluster.nodes[leader], "synced", 1);
+    for follower in followers {
+        wait_for_value(&cluster.nodes[follower], "synced");
+        sync(&cluster.nodes[follower]);
+    }
+    write(&cluster.nodes[leader], "lost", 50);
+}
+
+/// Makes the followers lose power and elect a leader, which writes a new value. Returns its index.
+fn elect_after_power_cut(cluster: &mut Cluster, followers: [usize; 2]) -> usize {
+    for step in [lose_power, Node::restart] {
+        for follower in followers {
+            step(&mut cluster.nodes[follower]);
+        }
+    }
+    cluster.wait_until_healthy();
+    let leader = cluster.leaders()[0];
+    write(&cluster.nodes[leader], "new", 1);
+    leader
+}
+
+fn assert_rejoins(cluster: &mut Cluster, node: usize, leader: usize) {
+    cluster.nodes[node].restart();
+    write(&cluster.nodes[leader], "newer", 1);
+    wait_for_value(&cluster.nodes[node], "newer");
+}
+
+#[test]
+fn follower_recovers_lost_log_tail() {
+    let (mut cluster, [leader, follower, _]) = shard();
+    sync(&cluster.nodes[follower]);
+    write(&cluster.nodes[leader], "confirmed", 20);
+    wait_for_value(&cluster.nodes[follower], "confirmed");
+    lose_power(&mut cluster.nodes[follower]);
+    cluster.nodes[follower].restart();
+    wait_for_value(&cluster.nodes[follower], "confirmed");
+}
+
+#[test]
+fn node_ahead_of_quorum_stops_and_is_repaired() {
+    let (mut cluster, [ahead, followers @ ..]) = shard();
+    write_unsynced(&cluster, ahead, followers);
+    assert_eq!(query_text(cluster.nodes[ahead].address(), "SAVE"), "OK");
+    cluster.nodes[ahead].kill();
+    let leader = elect_after_power_cut(&mut cluster, followers);
+
+    let stopped = cluster.nodes[ahead].run_until_exit();
+    assert!(format!("{stopped:?}").contains("writes that its shard has lost"), "{stopped:?}");
+    let preserved = super::wiped::lost_writes(&cluster.nodes[ahead]);
+    assert!(preserved.matches("SET key lost").count() >= 50, "{preserved}");
+    let (dir, other) = (cluster.nodes[ahead].data(), cluster.nodes[leader].address());
+    cli(&["repair", dir.to_str().expect("valid UTF-8"), &other.to_string()]).success();
+    assert_rejoins(&mut cluster, ahead, leader);
+}
+
+#[test]
+fn node_recovers_from_crash_between_snapshot_install_and_log_truncation() {
+    let (mut cluster, [deposed, followers @ ..]) = shard();
+    write_unsynced(&cluster, deposed, followers);
+    cluster.nodes[deposed].kill();
+    let leader = elect_after_power_cut(&mut cluster, followers);
+    assert_eq!(query_text(cluster.nodes[leader].address(), "SAVE"), "OK");
+    copy(&cluster.nodes[leader].data().join("snapshots"), &cluster.nodes[deposed].data());
+    assert_rejoins(&mut cluster, deposed, leader);
+}

@@ -1,0 +1,165 @@
+//! Redis and Valkey replicas (PSYNC) of a shard across failovers.
+
+use quoris_tests::cluster::Cluster;
+use quoris_tests::replica_check::{RandomWrites, dump_keyspace, write};
+use quoris_tests::node::Node;
+use quoris_tests::oracle::Redis;
+use quoris_tests::wait;
+use quoris_tests::client::{RespConnection, query, text};
+
+use super::writer::Writer;
+
+const KEY: &str = "followed";
+
+fn follow(redis: &Redis, node: &Node) {
+    let port = node.address().port();
+    let reply = query(redis.address(), &format!("REPLICAOF 127.0.0.1 {port}")).expect("a reply");
+    // The reply has a suffix if it already replicates from this node.
+    assert!(text(&reply).starts_with("OK"), "{reply:?}");
+    wait::until("the replica is online", || {
+        let output = text(&query(node.address(), "INFO replication").ok()?);
+        output.contains("state=online").then_some(())
+    });
+}
+
+fn assert_converges(redis: &Redis, leader: &Node) {
+    let both = || (dump_keyspace(leader.address()), dump_keyspace(redis.address()));
+    let is_equal = |(ours, theirs)| (ours == theirs).then_some(());
+    assert!(wait::try_until(|| is_equal(both())).is_some(), "{:#?}", both());
+}
+
+/// Points the replica at each node in turn. It needs one full resync, and partial resyncs
+/// afterwards.
+fn assert_partial_resync_on_every_node(redis: &Redis) {
+    let mut cluster = Cluster::start(1, 3, &["--databases", "16"]);
+    let first = cluster.leader_of(KEY);
+    let grouped = query(cluster.nodes[first].address(), "XGROUP CREATE stream group 0 MKSTREAM");
+    assert_eq!(text(&grouped.expect("a reply")), "OK");
+    write(cluster.nodes[first].address(), 5);
+    follow(redis, &cluster.nodes[first]);
+
+    let writer = Writer::start(&cluster, KEY);
+    cluster.nodes[first].kill();
+    let second = cluster.leader_of(KEY);
+    follow(redis, &cluster.nodes[second]);
+    write(cluster.nodes[second].address(), 5);
+    writer.wait_for_rounds(1);
+    writer.finish().assert_present(&cluster);
+    assert_converges(redis, &cluster.nodes[second]);
+
+    let third = cluster.followers_of(KEY).into_iter().find(|at| *at != first);
+    let third = third.expect("there are three");
+    // A node waits only one second for entries that its replica already has, then starts a full
+    // resync.
+    let applied = |at: usize| {
+        quoris_tests::client::info::<u64>(cluster.nodes[at].address(), "quoris_applied_index")
+    };
+    let target = applied(second);
+    wait::until("the follower has caught up", || (applied(third) >= target).then_some(()));
+    follow(redis, &cluster.nodes[third]);
+    write(cluster.nodes[second].address(), 5);
+    assert_converges(redis, &cluster.nodes[second]);
+
+    cluster.nodes[first].restart();
+    cluster.wait_until_healthy();
+    follow(redis, &cluster.nodes[first]);
+    write(cluster.nodes[cluster.leader_of(KEY)].address(), 5);
+    assert_converges(redis, &cluster.nodes[cluster.leader_of(KEY)]);
+
+    for node in [first, second, third] {
+        let log = cluster.nodes[node].log();
+        let (full_resyncs, partial_resyncs) =
+            (log.matches("sent the snapshot for a full resync").count(), log.matches("accepted a partial resync").count());
+        assert_eq!((full_resyncs, partial_resyncs > 0), (usize::from(node == first), true), "{log}");
+    }
+}
+
+#[test]
+fn redis_7_replica_resyncs_partially_from_other_nodes() {
+    assert_partial_resync_on_every_node(&Redis::start(&[]));
+}
+
+#[test]
+fn newest_redis_replica_resyncs_partially_from_other_nodes() {
+    if let Some(redis) = Redis::start_newest(&[]) {
+        assert_partial_resync_on_every_node(&redis);
+    }
+}
+
+/// The replication ID changes with the leader, also for a replica that stays connected to one node.
+#[test]
+fn a_redis_replica_resumes_after_it_has_followed_through_a_leader_change() {
+    let redis = Redis::start(&[]);
+    let mut cluster = Cluster::start(1, 3, &["--databases", "16"]);
+    let (leader, followers) = (cluster.leader_of(KEY), cluster.followers_of(KEY));
+    let grouped = query(cluster.nodes[leader].address(), "XGROUP CREATE stream group 0 MKSTREAM");
+    assert_eq!(text(&grouped.expect("the node answers")), "OK");
+    follow(&redis, &cluster.nodes[followers[0]]);
+    write(cluster.nodes[leader].address(), 5);
+    assert_converges(&redis, &cluster.nodes[leader]);
+
+    cluster.nodes[leader].kill();
+    let leader = &cluster.nodes[cluster.leader_of(KEY)];
+    write(leader.address(), 5);
+    assert_converges(&redis, leader);
+    query(redis.address(), "CLIENT KILL TYPE master").expect("Redis answers");
+    write(leader.address(), 5);
+    assert_converges(&redis, leader);
+    let log = cluster.nodes[followers[0]].log();
+    assert_eq!(log.matches("has its copy").count(), 1, "{log}");
+}
+
+#[test]
+fn redis_replica_receives_published_messages() {
+    let cluster = Cluster::start(2, 1, &[]);
+    let redis = Redis::start(&[]);
+    follow(&redis, &cluster.nodes[0]);
+    let mut listener = RespConnection::connect(redis.address()).expect("connect");
+    listener.call(&["SUBSCRIBE", "news"]).expect("a reply");
+    for (node, message) in cluster.nodes.iter().zip(["one", "other"]) {
+        // The first node may not have subscribed at the other one yet.
+        wait::until("it is heard", || {
+            query(node.address(), &format!("PUBLISH news {message}")).expect("a reply");
+            let heard = listener.try_reply().expect("connect")?;
+            let heard: Vec<String> = heard.as_slice()?.iter().map(text).collect();
+            (heard == ["message", "news", message]).then_some(())
+        });
+    }
+}
+
+/// The default number of leader kills; `FAILOVERS=200` takes minutes.
+const FAILOVERS: usize = 2;
+
+/// The replicas switch between nodes while leaders are killed, and must converge after each
+/// failover.
+#[test]
+fn redis_and_valkey_replicas_survive_failovers() {
+    let followers = [Redis::start_newest(&[]), Redis::start_valkey(&[])];
+    let mut cluster = Cluster::start(1, 3, &["--databases", "16"]);
+    let failovers =
+        std::env::var("FAILOVERS").map_or(FAILOVERS, |it| it.parse().expect("a number"));
+    let mut writes = RandomWrites::new(1);
+    for round in 0..failovers {
+        let leader = cluster.leader_of(KEY);
+        for (at, redis) in followers.iter().flatten().enumerate() {
+            follow(redis, &cluster.nodes[(round + at) % 3]);
+        }
+        let mut conn = RespConnection::connect(cluster.nodes[leader].address()).expect("connect");
+        (0..20).for_each(|_| writes.send(&mut conn, 100).expect("a reply"));
+        std::thread::scope(|scope| {
+            let last = scope.spawn(|| while writes.send(&mut conn, 10).is_ok() {});
+            cluster.nodes[leader].kill();
+            last.join().expect("no panic");
+        });
+        let next = cluster.leader_of(KEY);
+        let mut conn = RespConnection::connect(cluster.nodes[next].address()).expect("connect");
+        writes.send(&mut conn, 100).expect("a reply");
+        cluster.nodes[leader].restart();
+        cluster.wait_until_healthy();
+        for (at, redis) in followers.iter().flatten().enumerate() {
+            // Switch nodes, because the replica's master may have been killed.
+            follow(redis, &cluster.nodes[(round + at + 1) % 3]);
+            assert_converges(redis, &cluster.nodes[cluster.leader_of(KEY)]);
+        }
+    }
+}

@@ -1,0 +1,184 @@
+//! Slot migration under client load.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::thread::{JoinHandle, spawn};
+
+use quoris_tests::cluster::Cluster;
+use quoris_tests::migration::{start_migration, jobs, any_running_node, wait_until_moved};
+use quoris_tests::node::Node;
+use quoris_tests::subprocess::cli;
+use quoris_tests::wait;
+use quoris_tests::client::{query, query_text, text};
+use redis::cluster::ClusterClient;
+use redis::{Commands as _, Script};
+
+use super::writer::{Writer, connect};
+
+/// The stop flag and round counter shared by the clients of a test.
+#[derive(Default)]
+struct Progress {
+    is_over: AtomicBool,
+    rounds: AtomicU64,
+}
+
+impl Progress {
+    /// Waits until the clients have completed `more` additional rounds in total.
+    fn wait_for_rounds(&self, more: u64) {
+        let target = self.rounds.load(Ordering::SeqCst) + more;
+        wait::until("the clients make progress", || {
+            (self.rounds.load(Ordering::SeqCst) >= target).then_some(())
+        });
+    }
+}
+
+/// Spawns a client that runs `round` repeatedly until the test is over.
+fn spawn_client(
+    cluster: &Cluster,
+    progress: &Arc<Progress>,
+    mut round: impl FnMut(&mut redis::cluster::ClusterConnection, u64) + Send + 'static,
+) -> JoinHandle<()> {
+    let urls: Vec<_> = cluster.addresses().iter().map(|at| format!("redis://{at}")).collect();
+    let progress = Arc::clone(progress);
+    spawn(move || {
+        let client = ClusterClient::new(urls).expect("addresses");
+        let mut connection = client.get_connection().expect("the cluster is there");
+        let mut number = 0;
+        while !progress.is_over.load(Ordering::SeqCst) {
+            number += 1;
+            round(&mut connection, number);
+            progress.rounds.fetch_add(1, Ordering::SeqCst);
+        }
+    })
+}
+
+fn move_to(cluster: &Cluster, slots: &str, target: usize) {
+    start_migration(cluster, slots, target);
+    wait_until_moved(cluster);
+}
+
+#[test]
+fn migration_causes_no_client_errors() {
+    let cluster = Cluster::start(2, 1, &["--cluster-node-timeout", "5000"]);
+    let progress = Arc::new(Progress::default());
+    let counters = spawn_client(&cluster, &progress, |connection, number| {
+        for key in 0..16 {
+            let count: u64 = connection.incr(format!("counter:{key}"), 1).expect("it is counted");
+            assert_eq!(count, number, "counter:{key}");
+        }
+    });
+    let scripts = spawn_client(&cluster, &progress, |connection, number| {
+        let script =
+            Script::new("redis.call('RPUSH', KEYS[2], ARGV[1]) return redis.call('INCR', KEYS[1])");
+        let tag = format!("{{script:{}}}", number % 16);
+        let count: u64 = script
+            .key(format!("{tag}count"))
+            .key(format!("{tag}list"))
+            .arg(number)
+            .invoke(connection)
+            .expect("a running process");
+        assert_eq!(count, number / 16 + u64::from(number % 16 > 0));
+    });
+    let pushes = spawn_client(&cluster, &progress, |connection, number| {
+        let queue = format!("queue:{}", number % 8);
+        let _: u64 = connection.rpush(queue, number).expect("it is pushed");
+    });
+    let pops = spawn_client(&cluster, &progress, |connection, number| {
+        let queue = format!("queue:{}", number % 8);
+        let popped: Option<(String, u64)> = connection.blpop(&queue, 5.0).expect("the client is blocked");
+        // The pop times out once the producer has stopped.
+        assert!(popped.is_none_or(|popped| popped == (queue, number)));
+    });
+    for _ in 0..3 {
+        move_to(&cluster, "0 8191", 1);
+        progress.wait_for_rounds(200);
+        move_to(&cluster, "0 4095 12000 16383", 0);
+        progress.wait_for_rounds(200);
+        move_to(&cluster, "4096 8191", 0);
+        move_to(&cluster, "12000 16383", 1);
+    }
+    progress.is_over.store(true, Ordering::SeqCst);
+    for (name, client) in
+        [("counters", counters), ("scripts", scripts), ("pushes", pushes), ("pops", pops)]
+    {
+        assert!(client.join().is_ok(), "{name}");
+    }
+}
+
+#[test]
+fn empty_slot_is_served_after_migrating_back() {
+    let cluster = Cluster::start(2, 1, &["--cluster-node-timeout", "5000"]);
+    for target in [1, 0, 1, 0] {
+        move_to(&cluster, "3300 3300", target);
+        wait::until("the target serves the slot", || {
+            query(cluster.nodes[target].address(), "EXISTS b").ok()?.as_integer()
+        });
+    }
+}
+
+#[test]
+fn migration_aborts_when_target_hits_maxmemory() {
+    let (large, small) = (Node::start(&[]), Node::start(&[]));
+    // The setting must survive joining the cluster.
+    assert_eq!(query_text(small.address(), "CONFIG SET maxmemory 10mb"), "OK");
+    let [from, to] = [&large, &small].map(|node| node.address().to_string());
+    cli(&["add-shard", "--yes", "--empty", "--node", &from, &to]).success();
+    let source = large.address();
+    assert_eq!(query_text(source, "CONFIG SET migration-max-bytes-per-sec 5mb"), "OK");
+    for number in 0..100 {
+        query_text(source, &format!("SETRANGE {{b}}{number} 1000000 x"));
+    }
+    let result = cli(&["reshard", "--yes", "--node", &from, "--to", &to, "--slots", "3300"]);
+    assert!(result.stderr.contains("has reached its maxmemory"), "{result:?}");
+    assert_eq!(query_text(source, "STRLEN {b}0"), "1000001");
+}
+
+#[test]
+fn migration_survives_source_and_target_failover() {
+    const LARGE: usize = 300;
+    let (source, target) = ("{bar}", "{foo}");
+    let mut cluster = Cluster::start(
+        2,
+        3,
+        &["--cluster-node-timeout", "2000", "--migration-max-bytes-per-sec", "1mb"],
+    );
+    let mut connection = connect(&cluster);
+    for number in 0..LARGE {
+        let _: usize =
+            connection.setrange(format!("large:{number}"), 50_000, "x").expect("written");
+    }
+    let writer = Writer::start(&cluster, "moving");
+    let successor = cluster.leader_of(target);
+    start_migration(&cluster, "0 8191", successor);
+    // Pause the migration in its first attempt until both leaders have been killed.
+    let id = wait::until("the first attempt has begun", || {
+        let job = jobs(any_running_node(&cluster)?).into_iter().next()?;
+        let is_begun = job.iter().any(|(name, value)| name == "attempt" && value == "1");
+        is_begun.then(|| job[0].1.clone())
+    });
+    let control = |cluster: &Cluster, what: &str| {
+        wait::until("the topology agrees", || {
+            let reply =
+                query(any_running_node(cluster)?, &format!("CLUSTER MIGRATION {what} ID {id}")).ok()?;
+            (text(&reply) == "OK").then_some(())
+        });
+    };
+    control(&cluster, "PAUSE");
+    for side in [source, target] {
+        let victim = cluster.leader_of(side);
+        cluster.nodes[victim].kill();
+        writer.wait_for_rounds(1);
+        cluster.nodes[victim].restart();
+        writer.wait_for_rounds(2);
+    }
+    control(&cluster, "RESUME");
+    let job = wait_until_moved(&cluster);
+    let attempts = job.iter().find(|(name, _)| name == "attempt").expect("a reply");
+    assert!(attempts.1.parse::<u32>().expect("a number") > 1, "{job:?}");
+    writer.finish().assert_present(&cluster);
+    let mut connection = connect(&cluster);
+    for number in 0..LARGE {
+        let length: usize = connection.strlen(format!("large:{number}")).expect("it exists");
+        assert_eq!(length, 50_001, "large:{number}");
+    }
+}

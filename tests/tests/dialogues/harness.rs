@@ -1,0 +1,194 @@
+//! Runs a scenario against one server. After each step it waits until every connection has received
+//! all its replies or is counted as blocked by the server.
+
+use std::collections::BTreeMap;
+use std::fmt::Write as _;
+use std::net::SocketAddr;
+
+use quoris_resp::{Reply, encode_command};
+use quoris_tests::client::{RespConnection, text};
+
+use super::scenario::Step;
+
+/// High enough that only a real failure reaches it.
+const POLLS_MAX: usize = 100_000;
+/// An argument with this prefix is replaced by the SHA1 digest of the rest.
+const DIGEST_OF: &[u8] = b"sha1 of ";
+/// The kinds of push messages, which are not replies.
+const MESSAGES: [&[u8]; 4] = [b"message", b"pmessage", b"smessage", b"invalidate"];
+/// The keys that the grammar uses.
+const KEYS: [&str; 7] = ["l", "m", "s", "n", "z", "t", "h"];
+const DATABASES: [&str; 2] = ["0", "1"];
+
+struct Connection {
+    conn: RespConnection,
+    id: String,
+    /// The number of requests awaiting a reply.
+    awaited: usize,
+}
+
+impl Connection {
+    fn open(address: SocketAddr) -> Connection {
+        let mut wire = RespConnection::connect(address).expect("the server listens");
+        let Ok(Reply::Integer(id)) = wire.call(&["CLIENT", "ID"]) else { panic!("it has an id") };
+        Connection { conn: wire, id: id.to_string(), awaited: 0 }
+    }
+
+    /// Appends the available bytes to `received`. Returns false if the server closed the
+    /// connection.
+    fn drain(&mut self, received: &mut Vec<u8>) -> bool {
+        loop {
+            match self.conn.try_reply_raw() {
+                Ok(Some((reply, bytes))) => {
+                    // Redis puts a message to the sender among the EXEC replies, which leaves one
+                    // reply too many.
+                    let is_reply = usize::from(!is_message(&reply));
+                    self.awaited = self.awaited.saturating_sub(is_reply);
+                    received.extend(bytes);
+                }
+                Ok(None) => return true,
+                Err(_) => return false,
+            }
+        }
+    }
+}
+
+/// Returns whether this is a pub/sub or invalidation message instead of a reply.
+pub fn is_message(reply: &Reply) -> bool {
+    let kind = match reply {
+        Reply::Array(parts) | Reply::Push(parts) => parts.first().and_then(Reply::as_bytes),
+        _ => None,
+    };
+    kind.is_some_and(|kind| MESSAGES.contains(&kind))
+}
+
+/// The connections of a scenario to one server.
+pub struct Harness {
+    address: SocketAddr,
+    control: RespConnection,
+    connections: Vec<Connection>,
+    digests: BTreeMap<Vec<u8>, Vec<u8>>,
+    /// The bytes that each connection has received in the current step.
+    received: Vec<Vec<u8>>,
+}
+
+impl Harness {
+    /// Flushes the server and opens `count` connections.
+    pub fn new(address: SocketAddr, count: usize) -> Harness {
+        let mut control = RespConnection::connect(address).expect("the server listens");
+        for line in ["FLUSHALL", "SCRIPT FLUSH", "FUNCTION FLUSH"] {
+            let args: Vec<&str> = line.split(' ').collect();
+            assert_eq!(text(&control.call(&args).expect("a reply")), "OK");
+        }
+        let connections = (0..count).map(|_| Connection::open(address)).collect();
+        let received = vec![Vec::new(); count];
+        Harness { address, control, connections, digests: BTreeMap::new(), received }
+    }
+
+    /// Sends the step's requests, or unblocks its connection if it is blocked. Returns what each
+    /// connection received.
+    pub fn run_step(&mut self, step: &Step) -> Vec<Vec<u8>> {
+        if self.connections[step.at].awaited > 0 {
+            let how = if step.with_error { "ERROR" } else { "TIMEOUT" };
+            let id = self.connections[step.at].id.clone();
+            let reply = self.call(&["CLIENT", "UNBLOCK", &id, how]);
+            assert_eq!(reply, Reply::Integer(1), "it is waiting");
+        } else {
+            let mut bytes = Vec::new();
+            for request in &step.requests {
+                let args: Vec<_> = request.iter().map(|word| self.resolve(word)).collect();
+                encode_command(&mut bytes, args.iter().map(Vec::as_slice));
+            }
+            let connection = &mut self.connections[step.at];
+            connection.awaited = step.requests.len();
+            // A closed connection is detected by the next read.
+            let _ = connection.conn.send(&bytes);
+        }
+        self.settle();
+        self.received.iter_mut().map(|received| masked(std::mem::take(received))).collect()
+    }
+
+    /// Returns whether any connection is blocked.
+    pub fn has_blocked(&self) -> bool {
+        self.connections.iter().any(|connection| connection.awaited > 0)
+    }
+
+    fn resolve(&mut self, word: &[u8]) -> Vec<u8> {
+        let Some(script) = word.strip_prefix(DIGEST_OF) else { return word.to_vec() };
+        if let Some(digest) = self.digests.get(script) {
+            return digest.clone();
+        }
+        let script = std::str::from_utf8(script).expect("scripts are text");
+        let hash = ["EVAL", "return redis.sha1hex(ARGV[1])", "0", script];
+        let digest = text(&self.control.call(&hash).expect("a reply")).into_bytes();
+        self.digests.insert(script.into(), digest.clone());
+        digest
+    }
+
+    /// Waits for quiescence. Two writes through the log ensure that the step's writes and their
+    /// follow-up effects have been applied.
+    fn settle(&mut self) {
+        for _ in 0..2 {
+            self.control.call(&["SET", "control", "x"]).expect("a reply");
+        }
+        // Each poll is a round trip, so no sleep is needed.
+        let is_settled = (0..POLLS_MAX).any(|_| self.is_settled());
+        assert!(is_settled, "the server did not become quiescent: {:?}", self.received);
+    }
+
+    fn is_settled(&mut self) -> bool {
+        let info = text(&self.control.call(&["INFO", "clients"]).expect("a reply"));
+        let (_, rest) = info.split_once("blocked_clients:").expect("it is counted");
+        let blocked = rest.lines().next().expect("it is a number").parse::<usize>();
+        for (connection, received) in self.connections.iter_mut().zip(&mut self.received) {
+            if !connection.drain(received) {
+                received.extend(b"(closed)");
+                *connection = Connection::open(self.address);
+            }
+        }
+        let waiting = self.connections.iter().filter(|connection| connection.awaited > 0).count();
+        blocked == Ok(waiting)
+    }
+
+    /// Dumps all keys with their types, expiration times and contents.
+    pub fn state(&mut self) -> String {
+        let mut state = String::new();
+        for db in DATABASES {
+            self.call(&["SELECT", db]);
+            for key in KEYS {
+                let kind = text(&self.call(&["TYPE", key]));
+                let contents = match &*kind {
+                    "none" => continue,
+                    "string" => self.call(&["GET", key]),
+                    "list" => self.call(&["LRANGE", key, "0", "-1"]),
+                    "zset" => self.call(&["ZRANGE", key, "0", "-1", "WITHSCORES"]),
+                    "stream" => self.call(&["XRANGE", key, "-", "+"]),
+                    "hash" => self.call(&["HLEN", key]),
+                    other => panic!("no command makes a {other}"),
+                };
+                let expiry = self.call(&["PEXPIRETIME", key]);
+                writeln!(state, "{db} {key} {kind} {expiry:?} {contents:?}")
+                    .expect("infallible write");
+            }
+        }
+        state
+    }
+
+    fn call(&mut self, args: &[&str]) -> Reply {
+        self.control.call(args).expect("a reply")
+    }
+}
+
+/// Removes the server version and client ID from `HELLO` replies.
+fn masked(mut received: Vec<u8>) -> Vec<u8> {
+    for (field, lines) in [(&b"$7\r\nversion\r\n"[..], 2), (b"$2\r\nid\r\n", 1)] {
+        let mut from = 0;
+        while let Some(at) = received[from..].windows(field.len()).position(|it| it == field) {
+            from += at + field.len();
+            let ends = received[from..].iter().enumerate().filter(|(_, byte)| **byte == b'\n');
+            let end = ends.map(|(end, _)| from + end + 1).nth(lines - 1);
+            received.drain(from..end.unwrap_or(received.len()));
+        }
+    }
+    received
+}

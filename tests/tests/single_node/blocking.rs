@@ -1,0 +1,190 @@
+//! Differential test of blocking list, sorted set and stream commands: random requests on several
+//! connections must serve the same clients with the same data as redis-server.
+//!
+//! Requests are sent one at a time. After each, the test waits until every connection has its reply
+//! or is counted as blocked.
+
+use std::net::SocketAddr;
+
+use quoris_resp::Reply;
+use quoris_tests::node::Node;
+use quoris_tests::oracle::Redis;
+use quoris_tests::client::{RespConnection, text};
+
+const CONNECTIONS: usize = 6;
+const STEPS: usize = 60;
+const SEEDS: u64 = 25;
+/// High enough that only a real failure reaches it.
+const POLLS_MAX: usize = 100_000;
+
+/// Request templates: `#` is an increasing number, and `%` is the connection's index.
+const REQUESTS: &[&str] = &[
+    "XADD s # f v",
+    "XADD s # f v",
+    "XADD s 1-1 f v",
+    "XADD t # f v",
+    "XADD t MAXLEN 2 # f v",
+    "XADD s # f v; XADD s # f w",
+    "RENAME u s",
+    "XADD u # f v",
+    "COPY s t",
+    "RPUSH l a",
+    "RPUSH l a b c",
+    "LPUSH m x",
+    "ZADD z 1 a 2 b",
+    "LPOP l",
+    "DEL l m z",
+    "XDEL s 1-1",
+    "XTRIM t MAXLEN 1",
+    "XLEN s",
+    "XPENDING t g",
+    "XPENDING t h",
+    "XREAD BLOCK 0 STREAMS s $",
+    "XREAD BLOCK 0 STREAMS s t $ $",
+    "XREAD COUNT 1 BLOCK 0 STREAMS t 0",
+    "XREAD BLOCK 0 STREAMS none s 0 $",
+    "XREAD STREAMS s 0",
+    "XREADGROUP GROUP g c% BLOCK 0 STREAMS t >",
+    "XREADGROUP GROUP g c% COUNT 1 BLOCK 0 STREAMS t >",
+    "XREADGROUP GROUP h c% COUNT 2 BLOCK 0 NOACK STREAMS t >",
+    "XREADGROUP GROUP g c% BLOCK 0 STREAMS t 0",
+    "XACK t g 1-1",
+    "BLPOP l m 0",
+    "BRPOP m l 0",
+    "BLMOVE l m LEFT RIGHT 0",
+    "BLMPOP 0 2 l m LEFT COUNT 2",
+    "BZPOPMIN z 0",
+];
+
+/// A linear congruential generator.
+struct Random(u64);
+
+impl Random {
+    fn below(&mut self, bound: usize) -> usize {
+        self.0 =
+            self.0.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
+        (self.0 >> 33) as usize % bound
+    }
+}
+
+struct Connection {
+    conn: RespConnection,
+    id: String,
+    awaits_reply: bool,
+}
+
+impl Connection {
+    fn open(address: SocketAddr) -> Connection {
+        let mut wire = RespConnection::connect(address).expect("the server listens");
+        let Ok(Reply::Integer(id)) = wire.call(&["CLIENT", "ID"]) else { panic!("it has an id") };
+        Connection { conn: wire, id: id.to_string(), awaits_reply: false }
+    }
+}
+
+/// The connections to one server, and a transcript of their requests and replies.
+struct Harness {
+    control: RespConnection,
+    connections: Vec<Connection>,
+    number: u64,
+    transcript: Vec<String>,
+}
+
+impl Harness {
+    fn new(address: SocketAddr) -> Harness {
+        let mut control = RespConnection::connect(address).expect("the server listens");
+        control.call(&["FLUSHALL"]).expect("a reply");
+        for group in ["g", "h"] {
+            let create = ["XGROUP", "CREATE", "t", group, "0", "MKSTREAM"];
+            control.call(&create).expect("a reply");
+        }
+        let connections = (0..CONNECTIONS).map(|_| Connection::open(address)).collect();
+        Harness { control, connections, number: 1, transcript: Vec::new() }
+    }
+
+    /// Sends `request` on connection `at`, or unblocks the connection if it is blocked.
+    fn step(&mut self, at: usize, request: &str, with_error: bool) {
+        let own = self.connections[at].id.clone();
+        if self.connections[at].awaits_reply {
+            let how = if with_error { "ERROR" } else { "TIMEOUT" };
+            let reply = self.control.call(&["CLIENT", "UNBLOCK", &own, how]);
+            self.transcript.push(format!("unblock {at}: {reply:?}"));
+        } else {
+            let lines: Vec<&str> = request.split("; ").collect();
+            if lines.len() > 1 {
+                self.send(at, "MULTI");
+            }
+            for line in &lines {
+                self.send(at, line);
+            }
+            if lines.len() > 1 {
+                self.send(at, "EXEC");
+            }
+        }
+        self.settle();
+    }
+
+    /// Sends one command and waits until it is answered or blocked.
+    fn send(&mut self, at: usize, line: &str) {
+        self.number += 1;
+        let line = line.replace('#', &self.number.to_string()).replace('%', &at.to_string());
+        self.transcript.push(format!("{at} says {line}"));
+        self.connections[at].conn.send(format!("{line}\r\n").as_bytes()).expect("an open connection");
+        self.connections[at].awaits_reply = true;
+        self.settle();
+    }
+
+    /// Waits until every connection has its reply or is blocked. Two writes through the log first
+    /// ensure that the follow-up effects of earlier writes have been applied.
+    fn settle(&mut self) {
+        for _ in 0..2 {
+            self.control.call(&["SET", "control", "x"]).expect("a reply");
+        }
+        // Each poll is a round trip, so no sleep is needed.
+        let is_settled = (0..POLLS_MAX).any(|_| self.is_settled());
+        assert!(is_settled, "the server did not become quiescent: {:?}", self.transcript);
+    }
+
+    fn is_settled(&mut self) -> bool {
+        let info = text(&self.control.call(&["INFO", "clients"]).expect("a reply"));
+        let (_, rest) = info.split_once("blocked_clients:").expect("it is counted");
+        let blocked = rest.lines().next().expect("it is a number").parse::<usize>();
+        self.receive();
+        let waiting = self.connections.iter().filter(|connection| connection.awaits_reply).count();
+        blocked == Ok(waiting)
+    }
+
+    fn receive(&mut self) {
+        for (at, connection) in self.connections.iter_mut().enumerate() {
+            if let Some(reply) = connection.conn.try_reply().expect("an open connection") {
+                connection.awaits_reply = false;
+                self.transcript.push(format!("{at} gets {reply:?}"));
+            }
+        }
+    }
+}
+
+/// Runs the same random steps on both servers and compares the transcripts.
+fn compare(ours: SocketAddr, redis: SocketAddr, seed: u64) {
+    let mut random = Random(seed);
+    let (mut ours, mut redis) = (Harness::new(ours), Harness::new(redis));
+    for _ in 0..STEPS {
+        let (at, request) = (random.below(CONNECTIONS), REQUESTS[random.below(REQUESTS.len())]);
+        let with_error = random.below(2) == 0;
+        for harness in [&mut ours, &mut redis] {
+            harness.step(at, request, with_error);
+            // The replies within one step can arrive in any order.
+            harness.transcript.sort();
+        }
+        assert_eq!(ours.transcript, redis.transcript, "seed {seed}");
+        ours.transcript.clear();
+        redis.transcript.clear();
+    }
+}
+
+#[test]
+fn blocking_commands_match_redis() {
+    let (node, redis) = (Node::start(&["--appendfsync", "no"]), Redis::start(&[]));
+    for seed in 1..=SEEDS {
+        compare(node.address(), redis.address(), seed);
+    }
+}

@@ -1,0 +1,122 @@
+//! How blocked commands are observed, compared with redis-server: `MONITOR` shows them when they
+//! block, `SLOWLOG` when they are served, and `INFO` counts them once.
+
+use std::net::SocketAddr;
+
+use quoris_resp::Reply;
+use quoris_tests::node::Node;
+use quoris_tests::oracle::Redis;
+use quoris_tests::wait;
+use quoris_tests::client::{RespConnection, text};
+
+/// A blocking command, and the command that serves it.
+const SERVED: &[(&str, &str)] = &[
+    ("BLPOP l m 0", "RPUSH m a"),
+    ("BRPOP l 0", "LPUSH l a"),
+    ("BLMOVE l m LEFT RIGHT 0", "RPUSH l a"),
+    ("BRPOPLPUSH l m 0", "RPUSH l b"),
+    ("BLMPOP 0 2 l n LEFT", "RPUSH n a"),
+    ("BZPOPMIN z 0", "ZADD z 1 a"),
+    ("BZPOPMAX y z 0", "ZADD z 2 a"),
+    ("BZMPOP 0 1 z MIN", "ZADD z 3 a"),
+    ("XREAD BLOCK 0 STREAMS s t $ 0", "XADD s 1-1 f v"),
+    ("XREAD BLOCK 0 STREAMS s $", "RENAME ready s"),
+    ("XREADGROUP GROUP g c BLOCK 0 STREAMS t >", "XADD t 2-1 f v"),
+];
+
+/// A request that does not block, and one that is ended by `CLIENT UNBLOCK`.
+const NON_BLOCKING: &str = "XREAD BLOCK 0 STREAMS s 0";
+const UNSERVED: &str = "BLPOP nothing 0";
+
+/// The test's own control commands, which are not compared.
+const CONTROL_COMMANDS: [&str; 5] = ["CLIENT", "CONFIG", "INFO", "MONITOR", "SLOWLOG"];
+
+fn split_args(line: &str) -> Vec<&str> {
+    line.split(' ').collect()
+}
+
+fn blocked(control: &mut RespConnection) -> String {
+    let info = text(&control.call(&["INFO", "clients"]).expect("a reply"));
+    let (_, rest) = info.split_once("blocked_clients:").expect("it is counted");
+    rest.lines().next().expect("it is a number").to_owned()
+}
+
+/// Blocks `client` on `line`, then unblocks it by sending `end` on the control connection.
+fn block_and_release(client: &mut RespConnection, control: &mut RespConnection, line: &str, end: &[&str]) {
+    client.send(format!("{line}\r\n").as_bytes()).expect("an open connection");
+    wait::until("the client is blocked", || (blocked(control) == "1").then_some(()));
+    control.call(end).expect("a reply");
+    client.reply().expect("a reply");
+}
+
+/// Returns the `MONITOR` output without times and addresses.
+fn monitored(monitor: &mut RespConnection) -> Vec<String> {
+    let mut lines = Vec::new();
+    loop {
+        let line = text(&monitor.reply().expect("a MONITOR line"));
+        let (head, command) = line.split_once("] ").expect("a MONITOR prefix");
+        let db = head.split_once('[').expect("a MONITOR prefix").1.split(' ').next();
+        if command == "\"PING\" \"end\"" {
+            return lines;
+        }
+        if !command.starts_with("\"INFO\"") {
+            lines.push(format!("{} {command}", db.expect("it has a database")));
+        }
+    }
+}
+
+/// Returns the commands in the slow log, oldest first.
+fn slowlog(control: &mut RespConnection) -> Vec<Vec<String>> {
+    let reply = control.call(&["SLOWLOG", "GET", "-1"]).expect("a reply");
+    let entries = reply.as_slice().expect("a list").iter().rev();
+    let args = entries.map(|entry| match entry.as_slice() {
+        Some([_, _, _, Reply::Array(args), ..]) => args.iter().map(text).collect::<Vec<_>>(),
+        _ => panic!("no entry: {entry:?}"),
+    });
+    // Redis 7.0 logs a command ended by CLIENT UNBLOCK without its arguments.
+    let is_compared =
+        |args: &Vec<String>| args.first().is_some_and(|name| !CONTROL_COMMANDS.contains(&name.as_str()));
+    args.filter(is_compared).collect()
+}
+
+/// Returns the call counts of the blocking commands.
+fn calls(control: &mut RespConnection) -> Vec<String> {
+    let info = text(&control.call(&["INFO", "commandstats"]).expect("a reply"));
+    let waits = |line: &&str| line.starts_with("cmdstat_b") || line.starts_with("cmdstat_xread");
+    let lines = info.lines().filter(waits);
+    let calls = lines.map(|line| line.split(',').next().expect("split gives one").to_owned());
+    let mut calls: Vec<_> = calls.collect();
+    calls.sort();
+    calls
+}
+
+type Observations = (Vec<String>, Vec<Vec<String>>, Vec<String>);
+
+fn observe(address: SocketAddr) -> Observations {
+    let connect = || RespConnection::connect(address).expect("connect");
+    let (mut control, mut client, mut monitor) = (connect(), connect(), connect());
+    let own = client.call(&["CLIENT", "ID"]).expect("a reply").as_integer().expect("an id");
+    control.call(&split_args("CONFIG SET slowlog-log-slower-than 0")).expect("a reply");
+    control.call(&split_args("CONFIG SET slowlog-max-len 10000")).expect("a reply");
+    control.call(&split_args("XGROUP CREATE t g $ MKSTREAM")).expect("a reply");
+    control.call(&split_args("XADD ready 5-1 f v")).expect("a reply");
+    control.call(&split_args("CONFIG RESETSTAT")).expect("a reply");
+    control.call(&split_args("SLOWLOG RESET")).expect("a reply");
+    monitor.call(&["MONITOR"]).expect("a reply");
+    for (line, serve) in SERVED {
+        block_and_release(&mut client, &mut control, line, &split_args(serve));
+    }
+    client.call(&split_args(NON_BLOCKING)).expect("a reply");
+    block_and_release(&mut client, &mut control, UNSERVED, &["CLIENT", "UNBLOCK", &own.to_string()]);
+    control.call(&["PING", "end"]).expect("a reply");
+    (monitored(&mut monitor), slowlog(&mut control), calls(&mut control))
+}
+
+#[test]
+fn blocked_commands_are_observed_as_in_redis() {
+    let (node, redis) = (Node::start(&[]), Redis::start(&[]));
+    let (ours, theirs) = (observe(node.address()), observe(redis.address()));
+    assert_eq!(ours.0, theirs.0, "MONITOR");
+    assert_eq!(ours.1, theirs.1, "SLOWLOG");
+    assert_eq!(ours.2, theirs.2, "INFO commandstats");
+}
