@@ -1,21 +1,22 @@
 #!/usr/bin/env python3
-"""Types the command lines of the manual, as a reader would, and compares what is shown.
+"""Runs the commands in the manual and compares their output with what the manual shows.
 
-    tests/manual.py DIRECTORY-OF-THE-PROGRAMS [PAGE…]
+    tests/manual.py BIN_DIR [PAGE…]
 
-Every block marked `console` is typed, in order; lines that begin with `$ ` are commands. What
-needs another machine is marked `sh`. Each page has a machine to itself (namespaces of Linux): any
-port is free, 10.0.0.1 to 10.0.0.9 are its own, and nothing outlives it. A page that starts no
-cluster on port 7000 finds the one of `make run`.
+The `console` blocks of a page run in order; lines that start with `$ ` are commands. Use `sh` for
+blocks that cannot run here. Each page runs in its own Linux namespaces, where all ports are free,
+10.0.0.1 to 10.0.0.9 are local addresses, and no process outlives the page. A page that starts no
+node on port 7000 gets the demo cluster.
 
-- A command with output has to print it: any number stands for any other, an id for any id, blanks
-  for blanks, and `…` for whatever is there. Without output, or with `…` alone, it has to succeed.
-- A server, which ends with `&`, is waited for until it is ready.
-- A command that only looks is typed again until it shows what the page shows; so is one that came
-  before a new cluster was complete.
-- Who asks whether to go on is told yes.
+- If output is shown, the command must print it. Any number matches any number, any ID matches any
+  ID, whitespace is flexible, and `…` matches anything. If no output or only `…` is shown, the
+  command must exit with 0.
+- A command that ends with `&` starts a server. The test waits until it is ready.
+- Read-only commands are retried until their output matches. So are commands that fail because the
+  cluster is still bootstrapping.
+- Confirmation prompts are answered with "yes".
 
-With SHOW in the environment, everything that is printed is shown.
+Set SHOW in the environment to print every command and its output.
 """
 
 import ctypes
@@ -32,127 +33,127 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 
 ROOT = pathlib.Path(__file__).resolve().parent.parent
-LOOKS = re.compile(r"cluster-cli (status|check|doctor|jobs|log events|ping)\b|redis-cli .*\b(get|info)\b")
+READ_ONLY = re.compile(r"cluster-cli (status|check|doctor|jobs|log events|ping)\b|redis-cli .*\b(get|info)\b")
 DEMO = "cluster-cli demo"
-READY = re.compile(r"\bready\b|Ready to accept|Ctrl-C|^replicating", re.M)
-# Servers on other addresses are other machines, each with a /var/lib of its own.
-OWN_DISK = """unshare --mount sh -c 'mkdir -p $0; mount --bind $0 /var/lib; exec "$@"' /var/machine-{} """
-# What a cluster says for a moment after it was made; nothing has changed then.
-TOO_EARLY = "the cluster is not formed yet"
-# Only a fault reaches it, on however slow a machine.
-PATIENCE = 60
-MARK = "--- exit code"
-# redis-cli writes for people on a terminal, and plainly into a pipe or a variable.
-PROFILE = """redis-cli() {
+READY = re.compile(r"\bready\b|Ready to accept|Ctrl-C|^following", re.M)
+# Each 10.x address simulates a separate machine, so it gets its own /var/lib.
+PRIVATE_VAR_LIB = """unshare --mount sh -c 'mkdir -p $0; mount --bind $0 /var/lib; exec "$@"' /var/machine-{} """
+# Transient error right after a cluster is created. The command had no effect and can be retried.
+NOT_BOOTSTRAPPED = "the cluster is not formed yet"
+# Long enough that only a real failure reaches it, even on a slow machine.
+TIMEOUT_SECONDS = 60
+EXIT_MARKER = "--- exit code"
+# Makes redis-cli format replies as on a terminal, except in pipes and command substitutions.
+SHELL_SETUP = """redis-cli() {
     if ((BASH_SUBSHELL)); then command redis-cli "$@"; else FAKETTY=1 command redis-cli "$@"; fi
 }"""
 
 
 def commands(page):
-    """Each command of a page with its line and what is shown beneath it."""
-    shown = None
+    """Yields [line number, command, expected output lines] for each command on a page."""
+    step = None
     inside = continues = False
     for number, line in enumerate(page.read_text().splitlines(), 1):
         if line.startswith("```"):
             inside = not inside and line[3:].split()[:1] == ["console"]
-            if shown:
-                yield shown
-            shown = None
+            if step:
+                yield step
+            step = None
         elif inside and continues:
-            shown[1] += "\n" + line
+            step[1] += "\n" + line
             continues = line.endswith("\\")
         elif inside and line.startswith("$ "):
-            if shown:
-                yield shown
-            shown = [number, line[2:], []]
+            if step:
+                yield step
+            step = [number, line[2:], []]
             continues = line.endswith("\\")
-        elif inside and shown:
-            shown[2].append(line)
+        elif inside and step:
+            step[2].append(line)
 
 
-def pattern(shown):
-    """What the output has to match."""
+def pattern(expected):
+    """Returns the regular expression for the expected output lines."""
     identity, number, blanks = r"\b[0-9a-f]{8,40}\b", r"\d[\d,.:]*", r"\s+"
     kinds = {r"\s*…\s*": r"[\s\S]*?", identity: identity, number: number, blanks: blanks}
 
     def matching(part):
         return next((like for kind, like in kinds.items() if re.fullmatch(kind, part)), re.escape(part))
 
-    return "".join(map(matching, re.split(f"({'|'.join(kinds)})", "\n".join(shown).strip())))
+    return "".join(map(matching, re.split(f"({'|'.join(kinds)})", "\n".join(expected).strip())))
 
 
 class Terminal:
-    """A shell that is typed into, and whose programs find a person at the keyboard."""
+    """A bash session whose commands read from a pseudo-terminal, so that they prompt."""
 
     def __init__(self, directory):
         self.output = b""
-        own = {"HOME": directory, "TMPDIR": "/var/tmp", "LANG": "C.UTF-8", "PASSWORD": "secret"}
+        overrides = {"HOME": directory, "TMPDIR": "/var/tmp", "LANG": "C.UTF-8", "PASSWORD": "secret"}
         self.shell = subprocess.Popen(
-            ["bash", "--norc"], cwd=directory, env=os.environ | own,
+            ["bash", "--norc"], cwd=directory, env=os.environ | overrides,
             stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.STDOUT,
         )
-        self.type(PROFILE)
+        self.execute(SHELL_SETUP)
 
-    def type(self, command):
-        """What it prints, and its exit code."""
-        keyboard, screen = os.openpty()
-        os.write(keyboard, b"yes\n")
-        typed = f"{{ {command}\n}} <{os.ttyname(screen)}; printf '\\n{MARK} %s\\n' $?\n"
-        self.shell.stdin.write(typed.encode())
+    def execute(self, command):
+        """Runs a command and returns (output, exit code). The code is None on a timeout."""
+        pty_master, pty_slave = os.openpty()
+        os.write(pty_master, b"yes\n")
+        script = f"{{ {command}\n}} <{os.ttyname(pty_slave)}; printf '\\n{EXIT_MARKER} %s\\n' $?\n"
+        self.shell.stdin.write(script.encode())
         self.shell.stdin.flush()
-        end = time.monotonic() + PATIENCE
-        while not (done := re.search(rf"\n{MARK} (\d+)\n".encode(), self.output)):
-            ready, _, _ = select.select([self.shell.stdout], [], [], max(0, end - time.monotonic()))
+        deadline = time.monotonic() + TIMEOUT_SECONDS
+        while not (done := re.search(rf"\n{EXIT_MARKER} (\d+)\n".encode(), self.output)):
+            ready, _, _ = select.select([self.shell.stdout], [], [], max(0, deadline - time.monotonic()))
             more = os.read(self.shell.stdout.fileno(), 65536) if ready else b""
             if not more:
                 return self.output.decode(errors="replace").strip(), None
             self.output += more
-        printed, self.output = self.output[: done.start()], self.output[done.end():]
-        os.close(keyboard)
-        os.close(screen)
-        return printed.decode(errors="replace").strip(), int(done[1])
+        output, self.output = self.output[: done.start()], self.output[done.end():]
+        os.close(pty_master)
+        os.close(pty_slave)
+        return output.decode(errors="replace").strip(), int(done[1])
 
     def start(self, server):
-        """Leaves a server in the background, once it is ready. Answers with what was wrong."""
+        """Starts a background server. Returns None once it is ready, or its log on a timeout."""
         log = pathlib.Path(f"/var/log/{time.monotonic_ns()}")
         log.touch()
         machine = re.search(r"--bind (10\.\S+)", server)
-        own_disk = OWN_DISK.format(machine[1]) if machine else ""
-        self.type(f"{own_disk}{server.removesuffix(' &')} >{log} 2>&1 & disown")
-        end = time.monotonic() + PATIENCE
-        while time.monotonic() < end:
-            printed = log.read_text(errors="replace")
-            if READY.search(printed):
+        private_var_lib = PRIVATE_VAR_LIB.format(machine[1]) if machine else ""
+        self.execute(f"{private_var_lib}{server.removesuffix(' &')} >{log} 2>&1 & disown")
+        deadline = time.monotonic() + TIMEOUT_SECONDS
+        while time.monotonic() < deadline:
+            output = log.read_text(errors="replace")
+            if READY.search(output):
                 return None
             time.sleep(0.05)
-        return printed
+        return output
 
 
-def fits(shown, printed, code):
-    if "".join(shown) in ["", "…"]:
+def matches(expected, output, code):
+    if "".join(expected) in ["", "…"]:
         return code == 0
-    return bool(re.search(pattern(shown), printed))
+    return bool(re.search(pattern(expected), output))
 
 
-def run(terminal, command, shown):
-    """Types one command; answers with what was wrong, if anything."""
+def run(terminal, command, expected):
+    """Runs one command, retrying if that is safe. Returns None, or the mismatching output."""
     if command.endswith(" &"):
         return terminal.start(command)
-    end = time.monotonic() + PATIENCE
+    deadline = time.monotonic() + TIMEOUT_SECONDS
     while True:
-        printed, code = terminal.type(command)
-        if fits(shown, printed, code):
+        output, code = terminal.execute(command)
+        if matches(expected, output, code):
             if "SHOW" in os.environ:
-                print(f"$ {command}\n{printed}", flush=True)
+                print(f"$ {command}\n{output}", flush=True)
             return None
-        may_repeat = LOOKS.match(command) or TOO_EARLY in printed
-        if code is None or not may_repeat or time.monotonic() > end:
-            return f"{printed}\n(exit code {code})"
+        may_retry = READ_ONLY.match(command) or NOT_BOOTSTRAPPED in output
+        if code is None or not may_retry or time.monotonic() > deadline:
+            return f"{output}\n(exit code {code})"
         time.sleep(0.2)
 
 
-def inhabit():
-    """Makes the new namespaces a machine: addresses, and a /var of its own."""
+def set_up_namespaces():
+    """Configures the loopback addresses and mounts an empty /var in the new namespaces."""
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as any_socket:
         for number in range(10):
             name = f"lo:{number}" if number else "lo"
@@ -168,51 +169,56 @@ def inhabit():
         os.mkdir(f"/var/{name}")
 
 
-def read_page(page):
-    """Types everything on one page, in namespaces made for it. Answers with what was wrong."""
-    inhabit()
+def test_page(page):
+    """Runs all commands of a page inside fresh namespaces. Returns the process exit code."""
+    set_up_namespaces()
     os.mkdir("/var/tmp/reader")
     terminal = Terminal("/var/tmp/reader")
-    name, typed = os.path.relpath(page, ROOT), list(commands(page))
-    if not any(re.match(f"quoris-node.* --port 7000|{DEMO}", command) for _, command, _ in typed):
+    name, steps = os.path.relpath(page, ROOT), list(commands(page))
+    if not any(re.match(f"quoris-node.* --port 7000|{DEMO}", command) for _, command, _ in steps):
         terminal.start(f"{DEMO} &")
         run(terminal, "cluster-cli check", ["ok:"])
-    for number, command, shown in typed:
-        wrong = run(terminal, command, shown)
-        if wrong is not None:
-            wanted = "\n".join(shown) or "success"
-            print(f"{name}:{number}: $ {command}\n\nprinted\n\n{wrong}\n\nand not\n\n{wanted}\n")
+    for number, command, expected in steps:
+        failure = run(terminal, command, expected)
+        if failure is not None:
+            expected_text = "\n".join(expected) or "success"
+            print(f"{name}:{number}: $ {command}\n\nactual:\n\n{failure}\n\nexpected:\n\n{expected_text}\n")
             return 1
-    print(f"{name}: {len(typed)} commands do what it says")
+    print(f"{name}: {len(steps)} commands passed")
     return 0
+
+
+def manual_pages():
+    docs = ROOT / "docs"
+    excluded = {"adr", "node_modules", "source"}
+    return sorted(page for page in docs.rglob("*.md") if page.relative_to(docs).parts[0] not in excluded)
 
 
 def main():
     if sys.argv[1] == "--inside":
-        sys.exit(read_page(pathlib.Path(sys.argv[2])))
-    programs, *pages = sys.argv[1:]
-    os.environ["PATH"] = f"{pathlib.Path(programs).resolve()}:{os.environ['PATH']}"
-    pages = [pathlib.Path(page).resolve() for page in pages] or sorted((ROOT / "docs").glob("*.md"))
-    machine = ["unshare", "--net", "--mount", "--pid", "--fork", "--mount-proc", "--kill-child"]
+        sys.exit(test_page(pathlib.Path(sys.argv[2])))
+    bin_dir, *pages = sys.argv[1:]
+    os.environ["PATH"] = f"{pathlib.Path(bin_dir).resolve()}:{os.environ['PATH']}"
+    pages = [pathlib.Path(page).resolve() for page in pages] or manual_pages()
+    unshare = ["unshare", "--net", "--mount", "--pid", "--fork", "--mount-proc", "--kill-child"]
     if os.geteuid():
-        machine += ["--map-root-user"]
-    if subprocess.run([*machine, "true"]).returncode:
-        print("manual: the command lines are not typed, because this machine has no namespaces for them")
+        unshare += ["--map-root-user"]
+    if subprocess.run([*unshare, "true"]).returncode:
+        print("manual: skipped, because this machine cannot create Linux namespaces")
         sys.exit("CI" in os.environ)
 
-    def read(page):
-        # A busy machine may hold an election at any time, which is no mistake of the page: it is
-        # read once more then.
+    def test_with_retry(page):
+        # On a loaded machine, a spurious election can fail a correct page, so retry once.
         for _ in range(2):
-            command = [*machine, sys.executable, __file__, "--inside", page]
+            command = [*unshare, sys.executable, __file__, "--inside", page]
             result = subprocess.run(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True)
             print(result.stdout, end="", flush=True)
             if result.returncode == 0:
                 break
         return result.returncode
 
-    with ThreadPoolExecutor(2) as readers:
-        sys.exit(any(list(readers.map(read, filter(lambda page: any(commands(page)), pages)))))
+    with ThreadPoolExecutor(2) as pool:
+        sys.exit(any(list(pool.map(test_with_retry, filter(lambda page: any(commands(page)), pages)))))
 
 
 main()

@@ -1,5 +1,5 @@
-// The manual's site. Its contents are the lists of docs/README.md; the pages are the
-// files that one reads in the repository too, with the same links.
+// VitePress configuration for the manual. The sidebar is generated from docs/README.md. Pages use
+// repository-relative links, which are rewritten for the site.
 
 import fs from 'node:fs'
 import path from 'node:path'
@@ -9,31 +9,31 @@ import { siteLink } from './outside.mjs'
 
 const docs = fileURLToPath(new URL('..', import.meta.url))
 
-/** The headings of docs/README.md, each with the pages that it lists. */
-function contents() {
+/** Builds one sidebar section per heading of docs/README.md, from the links listed under it. */
+function sidebar() {
   const groups = []
   for (const line of fs.readFileSync(path.join(docs, 'README.md'), 'utf8').split('\n')) {
     const heading = line.match(/^## (.+)/)
     const entry = line.match(/^- \[(.+?)\]\((.+?)\)/)
-    if (heading) groups.push({ text: heading[1], items: [] })
+    if (heading) groups.push({ text: heading[1], collapsed: false, items: [] })
     if (entry) groups.at(-1).items.push({ text: entry[1], link: '/' + siteLink('README.md', entry[2]) })
   }
   return groups
 }
 
-/** In a terminal session only what was typed is copied, without its prompt. */
+/** Makes the copy button of a `console` block skip prompts and output. */
 const copyOnlyCommands = {
   name: 'copy-only-commands',
   line(node) {
     if (this.options.lang !== 'console') return
     const text = node.children.map(textOf).join('')
     if (text.startsWith('$ ')) {
-      this.typing = true
+      this.inCommand = true
       node.children = [prompt(), ...withoutPrompt(node.children)]
-    } else if (!this.typing) {
+    } else if (!this.inCommand) {
       this.addClassToHast(node, 'output vp-copy-ignore')
     }
-    this.typing = /\\$/.test(text)
+    this.inCommand = /\\$/.test(text)
   },
 }
 const textOf = (node) => node.value ?? node.children.map(textOf).join('')
@@ -55,13 +55,13 @@ function withoutPrompt(children) {
   return children
 }
 
-/** Where the site will be on its host, such as /manual/. */
+/** URL path under which the site is served, such as /manual/. */
 const base = process.env.BASE ?? '/'
 
 export default defineConfig({
   base,
   title: 'Quoris',
-  description: 'The manual of Quoris, a Redis-compatible cluster that keeps what it has acknowledged',
+  description: 'Manual for Quoris, a Redis-compatible data store replicated with Raft',
   lang: 'en',
   outDir: '../target/manual',
   cacheDir: '../target/manual-cache',
@@ -73,31 +73,31 @@ export default defineConfig({
     languageAlias: { console: 'shellsession', text: 'txt' },
     codeTransformers: [copyOnlyCommands],
     config(markdown) {
-      markdown.core.ruler.push('links-out-of-the-manual', (state) => {
+      markdown.core.ruler.push('rewrite-links', (state) => {
         for (const token of state.tokens.flatMap((token) => token.children ?? [])) {
-          // In the contents, what a page is for stands beneath its name.
+          // The index shows each description below its link, so drop the separating colon.
           if (state.env.relativePath === 'index.md') token.content = token.content.replace(/^: /, '')
           const href = token.type === 'link_open' && token.attrGet('href')
           if (href && !/^([a-z]+:|#)/.test(href)) token.attrSet('href', '/' + siteLink(state.env.relativePath, href))
         }
       })
     },
-    // As the repository's hosts make them, so that one link serves both.
+    // Generate the same anchors as GitHub, so that links work in both places.
     anchor: { slugify: (heading) => heading.trim().toLowerCase().replace(/[^\p{L}\p{N}_\- ]/gu, '').replaceAll(' ', '-') },
   },
   transformPageData(page) {
-    // Pages of wide tables have the outline's room too; long lists of rows become cards on a phone.
-    if (/^(commands|configuration|performance)/.test(page.relativePath)) {
-      Object.assign(page.frontmatter, { aside: false, pageClass: page.relativePath.startsWith('perf') ? 'wide' : 'wide rows' })
+    // Pages with wide tables hide the outline. With `rows`, table rows become cards on small screens.
+    if (/^reference\/(commands|server-commands|configuration|performance)/.test(page.relativePath)) {
+      Object.assign(page.frontmatter, { aside: false, pageClass: page.relativePath.includes('performance') ? 'wide' : 'wide rows' })
     }
     if (page.relativePath === 'index.md') page.frontmatter.pageClass = 'contents'
   },
   themeConfig: {
     logo: '/icon.svg',
-    sidebar: contents(),
+    sidebar: sidebar(),
     outline: { level: [2, 3] },
-    // Every word has to be there; what is in a heading comes first.
+    // Require all search terms, and rank matches in headings higher.
     search: { provider: 'local', options: { miniSearch: { searchOptions: { combineWith: 'AND', prefix: true, boost: { title: 4, text: 2 } } } } },
-    docFooter: { prev: 'Before', next: 'Next' },
+    docFooter: { prev: 'Previous', next: 'Next' },
   },
 })

@@ -1,11 +1,11 @@
 #!/usr/bin/env python3
-"""Records a failover and draws it as failover.svg, which moves by itself.
+"""Records a failover and renders it as the animated failover.svg.
 
-    docs/pictures/failover.py DIRECTORY-OF-THE-PROGRAMS
+    docs/pictures/failover.py BIN_DIR
 
-Two terminals are shown: above a client that counts, below an operator who kills the leader that
-the counter belongs to. Everything is printed by the programs, at the time at which it is shown.
-Ports 7000 to 7008 have to be free.
+The image shows two terminals: a client that increments a counter, and an operator who kills the
+leader of the counter's shard. The output and its timing are recorded from a real demo cluster.
+Ports 7000 to 7008 must be free.
 """
 
 import html
@@ -21,13 +21,13 @@ import time
 COLUMNS, LINE, LEFT = 96, 19, 16
 CLIENT_ROWS, OPERATOR_ROWS = 7, 8
 CLIENT = "while sleep 0.1; do redis-cli -c -p 7001 incr hits; done"
-# What is typed, and the seconds before it.
+# (delay in seconds, command)
 OPERATOR = [
-    (2.0, "kill -9 $LEADER     # the process that the counter is in"),
+    (2.0, "kill -9 $LEADER     # the leader of shard A"),
     (1.8, "cluster-cli check 127.0.0.1:7001"),
     (2.0, "cluster-cli log events 127.0.0.1:7001 2>&1 | grep 'without a leader'"),
 ]
-REST = 4.0
+FINAL_PAUSE_SECONDS = 4.0
 STYLE = """text { font: 13px ui-monospace, 'SF Mono', Menlo, Consolas, 'DejaVu Sans Mono', monospace; fill: #18201e; white-space: pre }
 .window { fill: #f7f8f7; stroke: #dfe4e2 } .name { fill: #56625f } .typed { fill: #0b6e66; font-weight: 600 } .bad { fill: #b3261e }
 @media (prefers-color-scheme: dark) { text { fill: #e6ebe9 } .window { fill: #191d1c; stroke: #2c3331 }
@@ -35,7 +35,7 @@ STYLE = """text { font: 13px ui-monospace, 'SF Mono', Menlo, Consolas, 'DejaVu S
 
 
 class Recording:
-    """Lines with the second at which each was printed."""
+    """Terminal output as (seconds since the start, text, CSS class) tuples."""
 
     def __init__(self):
         self.lines = []
@@ -46,34 +46,34 @@ class Recording:
             self.lines.append((time.monotonic() - self.begin, part, kind))
 
 
-def printed(command, **options):
+def spawn(command, **options):
     return subprocess.Popen(["bash", "-c", command], stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, **options)
 
 
-def follow(process, recording):
+def capture(process, recording):
     for line in process.stdout:
         if line.strip():
             recording.add(line.rstrip(), "bad" if "Could not" in line or "rror" in line else "")
 
 
 def record():
-    """What client and operator see while a leader dies."""
+    """Runs the scenario and returns the lines of the client and operator terminals."""
     with tempfile.TemporaryDirectory() as directory:
-        cluster = printed(f"exec cluster-cli demo --dir {directory}")
+        cluster = spawn(f"exec cluster-cli demo --dir {directory}")
         while "Ctrl-C" not in cluster.stdout.readline():
             pass
         info = subprocess.check_output(["redis-cli", "-p", "7000", "info", "server"], text=True)
         os.environ["LEADER"] = info.split("process_id:")[1].split()[0]
         client, operator = Recording(), Recording()
         client.add(f"$ {CLIENT}", "typed")
-        counting = printed(CLIENT, start_new_session=True)
-        reader = threading.Thread(target=follow, args=(counting, client))
+        counting = spawn(CLIENT, start_new_session=True)
+        reader = threading.Thread(target=capture, args=(counting, client))
         reader.start()
         for pause, command in OPERATOR:
             time.sleep(pause)
             operator.add(f"$ {command}", "typed")
-            follow(printed(command), operator)
-        time.sleep(REST)
+            capture(spawn(command), operator)
+        time.sleep(FINAL_PAUSE_SECONDS)
         os.killpg(counting.pid, 15)
         reader.join()
         cluster.terminate()
@@ -82,7 +82,7 @@ def record():
 
 
 def window(name, top, rows, lines, total):
-    """A terminal whose lines appear when they were printed, and scroll when it is full."""
+    """Returns the SVG for a scrolling terminal that replays `lines` over `total` seconds."""
     height = rows * LINE
     shown = [(0, 0), *((at / total, number) for number, (at, _, _) in enumerate(lines, 1))]
     times = ";".join(f"{at:.4f}" for at, _ in shown)
@@ -110,10 +110,10 @@ def main():
     below = CLIENT_ROWS * LINE + 52
     height = below + OPERATOR_ROWS * LINE + 42
     picture = f"""<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 830 {height}" width="830" height="{height}" role="img">
-<title>A client counts; the leader is killed, another leads in under a second, and the count goes on</title>
+<title>A client increments a counter. The leader is killed, a new one is elected in under a second, and the counter continues.</title>
 <style>{STYLE}</style>
-{window("a client", 1, CLIENT_ROWS, client, total)}
-{window("an operator", below, OPERATOR_ROWS, operator, total)}
+{window("Client", 1, CLIENT_ROWS, client, total)}
+{window("Operator", below, OPERATOR_ROWS, operator, total)}
 </svg>
 """
     pathlib.Path(__file__).with_suffix(".svg").write_text(picture)

@@ -1,4 +1,4 @@
-// The pages for files that are not in docs/.
+// Dynamic routes for linked files outside docs/.
 
 import { outsideFiles, pageOf } from '../.vitepress/outside.mjs'
 

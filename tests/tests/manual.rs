@@ -1,20 +1,20 @@
-//! The command lines of the manual, typed as a reader types them: `tests/manual.py` says how.
+//! Runs the `console` blocks of the manual. See `tests/manual.py` for the matching rules.
 
 use std::process::Command;
 
 use quoris_tests::binaries;
 
 #[test]
-fn the_manual_does_what_it_says() {
-    let programs = binaries::node();
-    let typed = Command::new("python3")
+fn manual_commands_produce_the_documented_output() {
+    let node_binary = binaries::node();
+    let output = Command::new("python3")
         .arg(binaries::root().join("tests/manual.py"))
-        .arg(programs.parent().expect("it is in a directory"))
+        .arg(node_binary.parent().expect("the binary has a parent directory"))
         .output()
         .expect("python3 is installed");
     assert!(
-        typed.status.success(),
+        output.status.success(),
         "{}",
-        String::from_utf8_lossy(&[typed.stdout, typed.stderr].concat())
+        String::from_utf8_lossy(&[output.stdout, output.stderr].concat())
     );
 }

@@ -1,4 +1,4 @@
-// VitePress's own theme in the colours of the dashboard.
+// The default VitePress theme with the dashboard's colors.
 
 import DefaultTheme from 'vitepress/theme'
 import './style.css'

@@ -27,9 +27,9 @@ Directives marked *running* can be changed at run time with `CONFIG SET`. Those 
 require a restart. `CONFIG REWRITE` saves the current values to the file, preserving its order and
 comments.
 
-`user name rule …` defines an ACL user with the rule syntax of `ACL SETUSER`; see [users](security.md#users).
-`role name rule …` defines a [role](security.md#roles), and `rename-command old new`
-[renames a command](security.md#commands-under-other-names).
+`user name rule …` adds a user, with the rules of `ACL SETUSER`: see [users](../operations/security.md#users).
+`role name rule …` adds a [role](../operations/security.md#roles), and `rename-command old new` gives a command
+[another name](../operations/security.md#renaming-commands).
 
 This page is generated from the declarations in `node/config/src/table`.
 ";
@@ -205,8 +205,8 @@ mod tests {
     }
 
     #[test]
-    fn reference_page_is_up_to_date() {
-        check("docs/configuration.md", &super::markdown());
+    fn the_page_is_up_to_date() {
+        check("docs/reference/configuration.md", &super::markdown());
     }
 
     #[test]

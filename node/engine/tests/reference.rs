@@ -10,10 +10,10 @@ use quoris_engine::spec::Group;
 const INTRODUCTION: &str = "\
 # Data commands
 
-This page lists the data commands by family. Commands for connections, the server and the cluster
-are under [Server commands](commands-node.md). Names, arguments and errors match Redis 8.8. *Since*
-is the Redis (or Valkey) release that introduced the command. The last column lists differences from
-Redis.
+What a node understands, family by family; the commands about connections, the server and the
+cluster have [a page of their own](server-commands.md). A name, its arguments and its errors are those of Redis
+8.8; `since` is the release of Redis (or Valkey) that brought it. The last column says what a user
+of Redis would notice.
 
 Three differences apply to all commands:
 
@@ -45,6 +45,6 @@ const GROUPS: [(Group, &str); 13] = [
 #[test]
 fn reference_page_is_up_to_date() {
     let all = page::named(FAMILIES.iter().copied().flatten());
-    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/commands.md");
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/commands.md");
     page::check(path, &page::markdown(INTRODUCTION, &GROUPS, &all));
 }

@@ -40,7 +40,7 @@ fn commands() -> Vec<page::Named> {
 /// `UPDATE_GOLDENFILES=1 cargo test -p quoris-gateway --test reference` brings the page up to date.
 #[test]
 fn the_page_is_up_to_date() {
-    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/commands-node.md");
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/server-commands.md");
     page::check(path, &page::markdown(INTRODUCTION, &GROUPS, &commands()));
 }
 

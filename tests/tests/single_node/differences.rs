@@ -28,7 +28,7 @@ fn redis(arguments: &[&str]) -> Redis {
 
 /// The names in backticks under a heading of the manual page.
 fn listed(heading: &str) -> BTreeSet<String> {
-    let page = fs::read_to_string(root().join("docs/differences.md")).unwrap();
+    let page = fs::read_to_string(root().join("docs/reference/compatibility.md")).unwrap();
     let section = page.split("\n## ").find(|section| section.starts_with(heading));
     section.unwrap_or_default().split('`').skip(1).step_by(2).map(str::to_owned).collect()
 }
