@@ -35,7 +35,7 @@ from concurrent.futures import ThreadPoolExecutor
 ROOT = pathlib.Path(__file__).resolve().parent.parent
 READ_ONLY = re.compile(r"cluster-cli (status|check|doctor|jobs|log events|ping)\b|redis-cli .*\b(get|info)\b")
 DEMO = "cluster-cli demo"
-READY = re.compile(r"\bready\b|Ready to accept|Ctrl-C|^following", re.M)
+READY = re.compile(r"\bready\b|Ready to accept|Ctrl-C|^replicating", re.M)
 # Each 10.x address simulates a separate machine, so it gets its own /var/lib.
 PRIVATE_VAR_LIB = """unshare --mount sh -c 'mkdir -p $0; mount --bind $0 /var/lib; exec "$@"' /var/machine-{} """
 # Transient error right after a cluster is created. The command had no effect and can be retried.
