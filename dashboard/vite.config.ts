@@ -1,8 +1,8 @@
-// One page, one script, one style sheet, under names that stay: the node's binary carries them.
+// Builds one page, one script and one style sheet. The file names are fixed because the server binary embeds them.
 import { svelte } from '@sveltejs/vite-plugin-svelte'
 import { defineConfig } from 'vite'
 
-// `npm run dev` takes its data from a node that runs: ADMIN=127.0.0.1:8000
+// `npm run dev` proxies the API to a running node. Set ADMIN=host:port to select it.
 const node = `http://${process.env.ADMIN ?? '127.0.0.1:9121'}`
 
 export default defineConfig({

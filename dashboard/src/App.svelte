@@ -1,9 +1,9 @@
-<!-- The frame around every page: where one is, who one is, and how the cluster is. -->
+<!-- Application shell: navigation, current user and cluster health. -->
 <script lang="ts">
   import { cluster } from './lib/cluster.svelte'
   import { route } from './lib/route.svelte'
-  import Icon, { type Name } from './parts/Icon.svelte'
-  import Login from './parts/Login.svelte'
+  import Icon, { type Name } from './components/Icon.svelte'
+  import Login from './components/Login.svelte'
   import Clients from './pages/Clients.svelte'
   import Commands from './pages/Commands.svelte'
   import Configuration from './pages/Configuration.svelte'
@@ -27,8 +27,8 @@
   } as const
 
   const STATES = {
-    ok: 'All is well',
-    degraded: 'Less redundancy',
+    ok: 'Healthy',
+    degraded: 'Degraded',
     broken: 'Unavailable',
   }
 
@@ -37,33 +37,33 @@
 
   const page = $derived(route.page in PAGES ? (route.page as keyof typeof PAGES) : 'overview')
   const Page = $derived(PAGES[page][1])
-  const health = $derived(cluster.trouble ? 'broken' : (cluster.survey?.state ?? 'broken'))
+  const health = $derived(cluster.errorMessage ? 'broken' : (cluster.status?.state ?? 'broken'))
 
   $effect(() => {
     document.documentElement.dataset.theme = theme
     localStorage.setItem('quoris-theme', theme)
   })
   $effect(() => {
-    document.title = cluster.survey ? `${PAGES[page][0]} · ${STATES[health]} · Quoris` : 'Quoris'
+    document.title = cluster.status ? `${PAGES[page][0]} · ${STATES[health]} · Quoris` : 'Quoris'
   })
 
   const sentence = (text: string) => text[0]!.toUpperCase() + text.slice(1).replace(/\.?$/, '.')
 
-  function turn() {
+  function toggleTheme() {
     const isDark = theme ? theme === 'dark' : matchMedia('(prefers-color-scheme: dark)').matches
     theme = isDark ? 'light' : 'dark'
   }
 
-  cluster.begin()
+  cluster.start()
 </script>
 
 {#if !cluster.isReady}
-  <p class="unseen" role="status">Asking the cluster</p>
+  <p class="sr-only" role="status">Connecting to the cluster</p>
 {:else if cluster.user === null}
   <Login />
 {:else}
   <a class="skip" href="#content" onclick={(event) => (event.preventDefault(), document.getElementById('content')?.focus())}>
-    To the content
+    Skip to content
   </a>
   <header>
     <a class="brand" href="#/overview">
@@ -71,10 +71,10 @@
       Quoris
     </a>
     <a class="state {health}" href="#/overview">
-      <Icon name={health} size={14} />{cluster.trouble || !cluster.survey ? 'No answer' : STATES[health]}
+      <Icon name={health} size={14} />{cluster.errorMessage || !cluster.status ? 'Unreachable' : STATES[health]}
     </a>
     <button class="plain menu" aria-expanded={isOpen} aria-controls="pages" onclick={() => (isOpen = !isOpen)}>
-      <Icon name={isOpen ? 'close' : 'menu'} /><span class="unseen">Pages</span>
+      <Icon name={isOpen ? 'close' : 'menu'} /><span class="sr-only">Pages</span>
     </button>
   </header>
   <nav id="pages" class={{ open: isOpen }} aria-label="Pages">
@@ -88,18 +88,18 @@
       {/each}
     </ul>
     <div class="foot">
-      <button class="plain" onclick={turn}><Icon name="theme" />Light or dark</button>
-      <button class="plain" onclick={() => cluster.leave()}><Icon name="leave" />Log out {cluster.user}</button>
+      <button class="plain" onclick={toggleTheme}><Icon name="theme" />Toggle theme</button>
+      <button class="plain" onclick={() => cluster.logout()}><Icon name="logout" />Log out {cluster.user}</button>
     </div>
   </nav>
   <main id="content" tabindex="-1">
-    {#if cluster.trouble}
+    {#if cluster.errorMessage}
       <p class="gone" role="alert">
         <Icon name="broken" />
-        <span>{sentence(cluster.trouble)} {cluster.survey ? 'What you see is what was last known.' : ''}</span>
+        <span>{sentence(cluster.errorMessage)} {cluster.status ? 'Showing the last known state.' : ''}</span>
       </p>
     {/if}
-    {#if cluster.survey}<Page />{/if}
+    {#if cluster.status}<Page />{/if}
   </main>
 {/if}
 

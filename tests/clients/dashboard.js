@@ -1,8 +1,8 @@
-// The dashboard in a browser: `dashboard.js CHROMIUM URL PASSWORD`.
+// Browser test of the dashboard. Usage: `dashboard.js CHROMIUM URL PASSWORD`.
 //
-// Every page, light on a desk and dark on a phone: it logs in, shows what it is for, scrolls downwards
-// only, breaks no rule of accessibility that is serious, and logs no error. Then the test kills a
-// leader, which the page has to tell, and in the end that all is well again.
+// Opens every page at desktop size (light) and phone size (dark). Each must show its content, fit the
+// screen width, have no serious accessibility violation and log no error. The calling test then kills a
+// leader: the overview must report the failure, and later the recovery.
 
 import assert from "node:assert/strict";
 import { createInterface } from "node:readline";
@@ -11,14 +11,14 @@ import axe from "axe-core";
 import { chromium } from "playwright-core";
 
 const PAGES = {
-  overview: "Shards and their nodes",
-  slots: "Fullest slots",
+  overview: "Shards and nodes",
+  slots: "Largest slots",
   history: "Commands per second",
   events: "leads shard",
-  commands: "Share of the time",
-  keys: "Look at all keys",
-  clients: /Last command|Nobody is connected/,
-  console: "with the rights of that user",
+  commands: "Share of total time",
+  keys: "Scan all keys",
+  clients: /Last command|No clients connected/,
+  console: "with the permissions of that user",
   configuration: "maxmemory-policy",
 };
 const SCREENS = [
@@ -26,8 +26,8 @@ const SCREENS = [
   { colorScheme: "dark", viewport: { width: 390, height: 800 } },
 ];
 const SERIOUS = ["serious", "critical"];
-// So long that only a fault reaches it.
-const PATIENCE_MS = 120_000;
+// Generous, so that only a real failure reaches it.
+const TIMEOUT_MS = 120_000;
 
 const [program, url, password] = process.argv.slice(2);
 const browser = await chromium.launch({
@@ -43,15 +43,15 @@ const browser = await chromium.launch({
 });
 
 async function open(screen) {
-  // The rules are checked by a script that the page itself would not load.
+  // The page's content security policy would block the injected axe script.
   const page = await browser.newPage({ ...screen, bypassCSP: true });
-  page.setDefaultTimeout(PATIENCE_MS);
+  page.setDefaultTimeout(TIMEOUT_MS);
   const errors = [];
   page.on("pageerror", (error) => errors.push(error.message));
   await page.goto(url);
   await page.getByLabel("Password").fill("wrong");
   await page.getByRole("button", { name: "Log in" }).click();
-  await page.getByText("knows no such user").waitFor();
+  await page.getByText("Invalid user name or password").waitFor();
   await check(page, "login");
   await page.getByLabel("Password").fill(password);
   await page.getByRole("button", { name: "Log in" }).click();
@@ -62,8 +62,8 @@ async function check(page, name) {
   await page.evaluate(axe.source);
   const { violations } = await page.evaluate(() => globalThis.axe.run());
   const found = violations.filter(({ impact }) => SERIOUS.includes(impact));
-  const told = found.map(({ help, nodes }) => `${help}: ${nodes.map((node) => node.html).join("\n")}`);
-  assert.deepEqual(told, [], name);
+  const messages = found.map(({ help, nodes }) => `${help}: ${nodes.map((node) => node.html).join("\n")}`);
+  assert.deepEqual(messages, [], name);
   const [inner, outer] = await page.evaluate(() => [document.documentElement.scrollWidth, innerWidth]);
   assert(inner <= outer, `${name} is ${inner} wide on a screen of ${outer}`);
 }
@@ -71,12 +71,12 @@ async function check(page, name) {
 const pages = [];
 for (const screen of SCREENS) {
   const { page, errors } = await open(screen);
-  await page.getByRole("main").getByText("All is well").waitFor();
+  await page.getByRole("main").getByRole("heading", { name: "Healthy", exact: true }).waitFor();
   for (const [name, text] of Object.entries(PAGES)) {
     await page.goto(`${url}#/${name}`);
     await page.getByText(text).first().waitFor();
-    // All directives at once would take the rules a minute.
-    if (name === "configuration") await page.getByLabel("Find").fill("maxmemory");
+    // Checking the unfiltered list would take axe a minute.
+    if (name === "configuration") await page.getByLabel("Search").fill("maxmemory");
     await check(page, name);
   }
   assert.deepEqual(errors, []);
@@ -98,7 +98,7 @@ await page.getByRole("main").getByText("is unreachable").first().waitFor();
 await check(page, "with a node lost");
 console.log("told");
 await lines.next();
-await page.getByRole("main").getByText("All is well").waitFor();
+await page.getByRole("main").getByRole("heading", { name: "Healthy", exact: true }).waitFor();
 await browser.close();
 process.stdin.destroy();
 console.log(`${Object.keys(PAGES).length} pages on ${SCREENS.length} screens`);

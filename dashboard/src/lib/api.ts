@@ -1,20 +1,20 @@
-// The door of the node that served this page: commands of the user who has logged in.
+// Client for the admin API of the node that served this page. Commands run as the logged-in user.
 
 import type { Reply } from './reply'
 
-/** Why there is no answer. */
-export class Trouble extends Error {
+/** A failed API request. */
+export class ApiError extends Error {
   constructor(
-    /** `session`: somebody has to log in. `refused`: the node says no. `silent`: nobody answers. */
-    readonly kind: 'session' | 'refused' | 'silent',
+    /** `session`: login is required. `rejected`: the node returned an error. `unreachable`: there was no response. */
+    readonly kind: 'session' | 'rejected' | 'unreachable',
     text: string,
   ) {
     super(text)
   }
 }
 
-/** What came of asking one node. */
-export type Told = { id: string; error?: string; replies: Reply[] }
+/** The replies of one node, or the error that prevented them. */
+export type NodeResult = { id: string; error?: string; replies: Reply[] }
 
 export type Job = {
   id: string
@@ -55,8 +55,8 @@ export type Node = {
 
 export type Shard = { id: string; slots: [number, number][]; slot_count: number; nodes: Node[] }
 
-/** How the cluster is, as `cluster-cli status --json` tells it, with the `INFO` of each node. */
-export type Survey = {
+/** The output of `cluster-cli status --json`, plus the `INFO` fields of each node. */
+export type ClusterStatus = {
   state: 'ok' | 'degraded' | 'broken'
   epoch: number
   keys: number
@@ -67,7 +67,7 @@ export type Survey = {
   here: string
 }
 
-/** Groups of directives, each with its name, what the manual says of it, and whether it describes a single node. */
+/** Directives by group. Each has a name, its row in the configuration reference, and whether it is node-specific. */
 export type Directives = [string, [string, [string, string, string, string, string], boolean][]][]
 
 const KEY = 'quoris-session'
@@ -75,7 +75,7 @@ const KEY = 'quoris-session'
 export const session = {
   get: () => sessionStorage.getItem(KEY),
   set: (id: string) => sessionStorage.setItem(KEY, id),
-  forget: () => sessionStorage.removeItem(KEY),
+  clear: () => sessionStorage.removeItem(KEY),
 }
 
 async function post<T>(path: string, body: unknown = {}): Promise<T> {
@@ -87,38 +87,38 @@ async function post<T>(path: string, body: unknown = {}): Promise<T> {
       body: JSON.stringify(body),
     })
   } catch {
-    throw new Trouble('silent', 'This node does not answer.')
+    throw new ApiError('unreachable', 'This node is unreachable.')
   }
-  const answer = await response.json().catch(() => ({ error: response.statusText }))
-  if (response.ok) return answer
-  const kind = { 401: 'session', 503: 'silent' }[response.status] ?? 'refused'
-  throw new Trouble(kind as Trouble['kind'], answer.error)
+  const json = await response.json().catch(() => ({ error: response.statusText }))
+  if (response.ok) return json
+  const kind = { 401: 'session', 503: 'unreachable' }[response.status] ?? 'rejected'
+  throw new ApiError(kind as ApiError['kind'], json.error)
 }
 
-/** Logs in; without a password where none is needed. Returns the name of the user. */
+/** Logs in and returns the user name. Omit the password if the cluster requires none. */
 export async function login(user?: string, password?: string): Promise<string> {
-  const answer = await post<{ session: string; user: string }>('login', { user, password })
-  session.set(answer.session)
-  return answer.user
+  const json = await post<{ session: string; user: string }>('login', { user, password })
+  session.set(json.session)
+  return json.user
 }
 
 export async function logout() {
   await post('logout').catch(() => {})
-  session.forget()
+  session.clear()
 }
 
-export const survey = () => post<Survey>('survey')
+export const fetchStatus = () => post<ClusterStatus>('survey')
 export const directives = () => post<Directives>('directives')
 
-/** Says commands to nodes by their ids, `['*']` for all, or to the one that served this page. */
-export const run = (commands: string[][], nodes: string[] = [], patience_ms?: number) =>
-  post<Told[]>('run', { commands, nodes, patience_ms })
+/** Runs commands on the nodes with the given IDs. `['*']` selects all nodes, `[]` the node that served this page. */
+export const run = (commands: string[][], nodes: string[] = [], timeoutMs?: number) =>
+  post<NodeResult[]>('run', { commands, nodes, patience_ms: timeoutMs })
 
-/** Says one command to one node, and returns the reply; an error is thrown. */
-export async function say(command: string[], node?: string, patience_ms?: number): Promise<Reply> {
-  const [told] = await run([command], node ? [node] : [], patience_ms)
-  if (!told || told.error) throw new Trouble('silent', told?.error ?? 'It is no node of this cluster.')
-  const reply = told.replies[0]!
-  if (reply !== null && typeof reply === 'object' && 'error' in reply) throw new Trouble('refused', reply.error)
+/** Runs one command on one node and returns its reply. Throws `ApiError` on an error reply or if the node is unreachable. */
+export async function runOne(command: string[], node?: string, timeoutMs?: number): Promise<Reply> {
+  const [result] = await run([command], node ? [node] : [], timeoutMs)
+  if (!result || result.error) throw new ApiError('unreachable', result?.error ?? 'The node is not a member of this cluster.')
+  const reply = result.replies[0]!
+  if (reply !== null && typeof reply === 'object' && 'error' in reply) throw new ApiError('rejected', reply.error)
   return reply
 }

@@ -1,122 +1,120 @@
-// What the page knows of the cluster: asked again while somebody looks.
+// Login state and cluster status. The status is polled while the page is visible.
 
-import { login, logout, session, survey, Trouble, type Node, type Shard, type Survey } from './api'
+import { login, logout, session, fetchStatus, ApiError, type Node, type Shard, type ClusterStatus } from './api'
 import { letter } from './format'
 
-/** Between two looks. */
-const PERIOD_MS = 2000
-/** Points of the small curves. */
-const KEPT = 90
+const POLL_INTERVAL_MS = 2000
+const SAMPLES_MAX = 90
 
-/** The whole cluster at one time, for the tiles. */
-export type Moment = { at: number; operations: number; hits: number | null }
+/** Cluster-wide operations per second and hit ratio at one poll. */
+export type Sample = { at: number; operations: number; hits: number | null }
 
 const number = (info: Record<string, string> | undefined, name: string) => Number(info?.[name] ?? 0)
 
 class Cluster {
-  /** Who has logged in; nobody yet, or not any more. */
+  /** The logged-in user, or null. */
   user = $state<string | null>(null)
-  /** Whether it is known if somebody has to log in. */
+  /** True once the initial login attempt has finished. */
   isReady = $state(false)
-  /** Why somebody has to log in again. */
-  farewell = $state('')
-  survey = $state.raw<Survey | null>(null)
-  /** Why the newest survey is not the newest any more. */
-  trouble = $state('')
-  seenAt = $state(0)
-  past = $state.raw<Moment[]>([])
+  /** Message for the login form, such as why the session ended. */
+  loginNotice = $state('')
+  status = $state.raw<ClusterStatus | null>(null)
+  /** Error of the last poll. While it is set, `status` is stale. */
+  errorMessage = $state('')
+  updatedAt = $state(0)
+  samples = $state.raw<Sample[]>([])
   #timer = 0
   #counts: [number, number] | null = null
 
-  /** Goes on where the last page left off, or in where no password is needed. */
-  async begin() {
-    document.addEventListener('visibilitychange', () => this.#look())
+  /** Resumes the stored session, or tries to log in without a password. */
+  async start() {
+    document.addEventListener('visibilitychange', () => this.#poll())
     try {
       if (!session.get()) this.user = await login()
       this.user ??= sessionStorage.getItem('quoris-user')
-      await this.#look()
+      await this.#poll()
     } catch (error) {
-      // A password is needed: no news to whoever has yet to give it.
-      if (error instanceof Trouble && error.kind !== 'session') this.farewell = error.message
+      // An authentication error is expected here: the user has not entered a password yet.
+      if (error instanceof ApiError && error.kind !== 'session') this.loginNotice = error.message
     }
     this.isReady = true
   }
 
-  async enter(user: string, password: string) {
+  async login(user: string, password: string) {
     this.user = await login(user || undefined, password)
     sessionStorage.setItem('quoris-user', this.user)
-    this.farewell = ''
-    await this.#look()
+    this.loginNotice = ''
+    await this.#poll()
   }
 
-  async leave(farewell = '') {
+  async logout(loginNotice = '') {
     clearTimeout(this.#timer)
-    if (farewell) session.forget()
+    if (loginNotice) session.clear()
     else await logout()
     sessionStorage.removeItem('quoris-user')
-    this.user = this.survey = null
-    this.farewell = farewell
+    this.user = this.status = null
+    this.loginNotice = loginNotice
   }
 
-  /** What is to happen when something has failed: whose session is over is asked to log in. */
-  fail(error: unknown): string {
-    if (error instanceof Trouble && error.kind === 'session') this.leave('Your session has ended. Please log in again.')
+  /** Returns the message of `error`. If the session has expired, also returns to the login form. */
+  handleError(error: unknown): string {
+    if (error instanceof ApiError && error.kind === 'session') this.logout('Your session has expired. Please log in again.')
     return error instanceof Error ? error.message : String(error)
   }
 
-  look = () => this.#look()
+  refresh = () => this.#poll()
 
-  async #look() {
+  async #poll() {
     clearTimeout(this.#timer)
     if (document.hidden || !session.get()) return
     try {
-      const told = await survey()
-      this.survey = told
-      this.trouble = ''
-      this.seenAt = Date.now()
-      this.#remember(told)
+      const status = await fetchStatus()
+      this.status = status
+      this.errorMessage = ''
+      this.updatedAt = Date.now()
+      this.#recordSample(status)
     } catch (error) {
-      this.trouble = this.fail(error)
+      this.errorMessage = this.handleError(error)
     }
     clearTimeout(this.#timer)
-    this.#timer = window.setTimeout(() => this.#look(), PERIOD_MS)
+    this.#timer = window.setTimeout(() => this.#poll(), POLL_INTERVAL_MS)
   }
 
-  #remember(told: Survey) {
-    const leaders = this.leaders(told).map((node) => told.info[node.id])
+  #recordSample(status: ClusterStatus) {
+    const leaders = this.leaders(status).map((node) => status.info[node.id])
     const sum = (name: string) => leaders.reduce((sum, info) => sum + number(info, name), 0)
     const [hits, misses] = [sum('keyspace_hits'), sum('keyspace_misses')]
     const before = this.#counts
     this.#counts = [hits, misses]
-    const found = before ? hits - before[0] : 0
-    const asked = before ? found + misses - before[1] : 0
-    const operations = Object.values(told.info).reduce((sum, info) => sum + number(info, 'instantaneous_ops_per_sec'), 0)
-    const ratio = asked > 0 && found >= 0 ? found / asked : null
-    this.past = [...this.past, { at: Date.now(), operations, hits: ratio }].slice(-KEPT)
+    const newHits = before ? hits - before[0] : 0
+    const lookups = before ? newHits + misses - before[1] : 0
+    const operations = Object.values(status.info).reduce((sum, info) => sum + number(info, 'instantaneous_ops_per_sec'), 0)
+    const ratio = lookups > 0 && newHits >= 0 ? newHits / lookups : null
+    this.samples = [...this.samples, { at: Date.now(), operations, hits: ratio }].slice(-SAMPLES_MAX)
   }
 
-  leaders(told = this.survey): Node[] {
-    return told?.shards.flatMap((shard) => shard.nodes.filter((node) => node.role === 'leader' && node.answers)) ?? []
+  leaders(status = this.status): Node[] {
+    return status?.shards.flatMap((shard) => shard.nodes.filter((node) => node.role === 'leader' && node.answers)) ?? []
   }
 
   get nodes(): Node[] {
-    return this.survey?.shards.flatMap((shard) => shard.nodes) ?? []
+    return this.status?.shards.flatMap((shard) => shard.nodes) ?? []
   }
 
   node(id: string): Node | undefined {
     return this.nodes.find((node) => node.id === id)
   }
 
-  /** The address of a node, or what there is of it. */
+  /** The address of a node, or the start of its ID if the node is unknown. */
   address = (id: string) => this.node(id)?.address ?? id.slice(0, 8)
 
-  /** The letter of a shard by its id, or by the beginning of it. */
+  /** The display letter of a shard, given its ID or a prefix of it. */
   letter = (id: string) => {
-    const place = id ? (this.survey?.shards.findIndex((shard: Shard) => shard.id.startsWith(id)) ?? -1) : -1
-    return place < 0 ? id.slice(0, 8) : letter(place)
+    const index = id ? (this.status?.shards.findIndex((shard: Shard) => shard.id.startsWith(id)) ?? -1) : -1
+    return index < 0 ? id.slice(0, 8) : letter(index)
   }
 
-  info = (id: string, name: string) => number(this.survey?.info[id], name)
+  info = (id: string, name: string) => number(this.status?.info[id], name)
 }
 
 export const cluster = new Cluster()

@@ -1,4 +1,4 @@
-// Numbers, sizes and times as people read them.
+// Formats numbers, sizes and times for display.
 
 const UNITS = ['B', 'KiB', 'MiB', 'GiB', 'TiB']
 
@@ -38,11 +38,11 @@ export function span(seconds: number): string {
   return seconds < 36 * 3600 ? `${Math.round(seconds / 3600)} h` : `${Math.round(seconds / 86400)} d`
 }
 
-export const counted = (number: number, thing: string) => `${count(number)} ${thing}${number === 1 ? '' : 's'}`
+export const pluralize = (number: number, noun: string) => `${count(number)} ${noun}${number === 1 ? '' : 's'}`
 
 const pad = (number: number, digits = 2) => String(number).padStart(digits, '0')
 
-/** `03:12:07`, with tenths of a second where they matter. */
+/** `03:12:07`, optionally with tenths of a second. */
 export function clock(ms: number, tenths = false): string {
   const time = new Date(ms)
   const text = `${pad(time.getHours())}:${pad(time.getMinutes())}:${pad(time.getSeconds())}`
@@ -52,10 +52,10 @@ export function clock(ms: number, tenths = false): string {
 export const day = (ms: number) =>
   new Date(ms).toLocaleDateString('en-GB', { weekday: 'long', day: 'numeric', month: 'long' })
 
-/** Slots in rows: `0–5460, 7`. */
+/** Slot ranges: `0–5460, 7`. */
 export const ranges = (slots: [number, number][]) =>
   slots.map(([first, last]) => (first === last ? first : `${first}–${last}`)).join(', ')
 
-/** The letter of the shard at this place, as `cluster-cli` gives it. */
-export const letter = (place: number) =>
-  'ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz'[place] ?? '#'
+/** The display letter of the shard at `index`. Matches `cluster-cli`. */
+export const letter = (index: number) =>
+  'ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz'[index] ?? '#'

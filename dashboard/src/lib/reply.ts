@@ -1,4 +1,4 @@
-// Replies of nodes, as the door writes them.
+// RESP replies in the JSON encoding of the admin API.
 
 export type Reply =
   | null
@@ -12,7 +12,7 @@ export type Reply =
 
 type Fields = Record<string, Reply>
 
-/** The text of a reply that is one. */
+/** Flattens a reply to a string. */
 export function text(reply: Reply | undefined): string {
   if (reply === null || reply === undefined) return ''
   if (typeof reply !== 'object') return String(reply)
@@ -21,10 +21,10 @@ export function text(reply: Reply | undefined): string {
   return 'error' in reply ? reply.error : reply.map.map((pair) => pair.map(text).join('=')).join(' ')
 }
 
-/** The elements of a list; none of anything else. */
+/** The elements of an array reply. Empty for any other reply. */
 export const items = (reply: Reply | undefined): Reply[] => (Array.isArray(reply) ? reply : [])
 
-/** A map by its names; also one that came as a list of names and values in turn. */
+/** Converts a map reply, or a flat array of names and values, to an object. */
 export function fields(reply: Reply | undefined): Fields {
   if (Array.isArray(reply)) {
     const pairs = reply.flatMap((name, at) => (at % 2 ? [] : [[text(name), reply[at + 1] ?? null] as const]))
@@ -39,8 +39,8 @@ export function fields(reply: Reply | undefined): Fields {
 export const isError = (reply: Reply | undefined): reply is { error: string } =>
   !!reply && typeof reply === 'object' && 'error' in reply
 
-/** A reply as `redis-cli` prints it. */
-export function printed(reply: Reply, indent = ''): string {
+/** Formats a reply like `redis-cli`. */
+export function formatReply(reply: Reply, indent = ''): string {
   if (reply === null) return '(nil)'
   if (typeof reply === 'number') return `(integer) ${reply}`
   if (typeof reply === 'boolean') return `(${reply})`
@@ -50,7 +50,7 @@ export function printed(reply: Reply, indent = ''): string {
     const width = String(reply.length).length
     const line = (item: Reply, at: number) => {
       const number = `${String(at + 1).padStart(width)}) `
-      return number + printed(item, indent + ' '.repeat(number.length))
+      return number + formatReply(item, indent + ' '.repeat(number.length))
     }
     return reply.map(line).join('\n' + indent)
   }
@@ -59,7 +59,7 @@ export function printed(reply: Reply, indent = ''): string {
   if (!reply.map.length) return '(empty map)'
   const line = ([name, value]: [Reply, Reply], at: number) => {
     const number = `${at + 1}# `
-    return `${number}${printed(name)} => ${printed(value, indent + ' '.repeat(number.length))}`
+    return `${number}${formatReply(name)} => ${formatReply(value, indent + ' '.repeat(number.length))}`
   }
   return reply.map.map(line).join('\n' + indent)
 }

@@ -1,10 +1,10 @@
-// Which page is shown: the part of the address behind `#/`.
+// Hash router: the current page is the part of the URL after `#/`.
 
-const here = () => location.hash.replace(/^#\//, '') || 'overview'
+const currentPage = () => location.hash.replace(/^#\//, '') || 'overview'
 
-export const route = $state({ page: here() })
+export const route = $state({ page: currentPage() })
 
 addEventListener('hashchange', () => {
-  route.page = here()
+  route.page = currentPage()
   scrollTo(0, 0)
 })

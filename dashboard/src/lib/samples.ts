@@ -1,11 +1,11 @@
-// What the nodes remember of their main metrics, put together for the whole cluster.
+// Aggregates the metric history of the nodes (`CLUSTER SAMPLES`).
 
 import { run } from './api'
 import { fields, items, text } from './reply'
 
-type Noted = Record<string, number>
+type Sample = Record<string, number>
 
-/** The cluster over a span of time. What nobody has noted is null. */
+/** Cluster-wide metrics for one time step. Values are null if there is no sample. */
 export type Point = {
   at: number
   operations: number | null
@@ -21,58 +21,58 @@ export type Point = {
   sent: number | null
 }
 
-const sum = (notes: Noted[], name: string) => notes.reduce((sum, note) => sum + (note[name] ?? 0), 0)
-const most = (notes: Noted[], name: string) => Math.max(...notes.map((note) => note[name] ?? 0))
+const sum = (nodeSamples: Sample[], name: string) => nodeSamples.reduce((sum, sample) => sum + (sample[name] ?? 0), 0)
+const max = (nodeSamples: Sample[], name: string) => Math.max(...nodeSamples.map((sample) => sample[name] ?? 0))
 
-function point(at: number, notes: Noted[]): Point {
-  const found = sum(notes, 'hits_per_second')
-  const asked = found + sum(notes, 'misses_per_second')
-  // Of nodes that have run nothing there is nothing to tell.
-  const latency = (name: string) => most(notes, name) / 1e3 || null
+function point(at: number, nodeSamples: Sample[]): Point {
+  const hits = sum(nodeSamples, 'hits_per_second')
+  const lookups = hits + sum(nodeSamples, 'misses_per_second')
+  // A latency of zero means that no commands ran.
+  const latency = (name: string) => max(nodeSamples, name) / 1e3 || null
   return {
     at,
-    operations: sum(notes, 'commands_per_second'),
-    memory: sum(notes, 'memory_bytes'),
-    keys: sum(notes, 'keys'),
-    clients: sum(notes, 'clients'),
-    lag: most(notes, 'lag_entries'),
-    hits: asked ? found / asked : null,
+    operations: sum(nodeSamples, 'commands_per_second'),
+    memory: sum(nodeSamples, 'memory_bytes'),
+    keys: sum(nodeSamples, 'keys'),
+    clients: sum(nodeSamples, 'clients'),
+    lag: max(nodeSamples, 'lag_entries'),
+    hits: lookups ? hits / lookups : null,
     p50: latency('latency_p50_ns'),
     p99: latency('latency_p99_ns'),
     p999: latency('latency_p999_ns'),
-    received: sum(notes, 'bytes_in_per_second'),
-    sent: sum(notes, 'bytes_out_per_second'),
+    received: sum(nodeSamples, 'bytes_in_per_second'),
+    sent: sum(nodeSamples, 'bytes_out_per_second'),
   }
 }
 
-const NOTHING: Omit<Point, 'at'> = {
+const EMPTY_POINT: Omit<Point, 'at'> = {
   operations: null, memory: null, keys: null, clients: null, lag: null, hits: null,
   p50: null, p99: null, p999: null, received: null, sent: null,
 }
 
-/** A point for every `step_ms` of the last `span_ms`, of some nodes or of all. */
+/** Returns one point per `step_ms` of the last `span_ms` for the given nodes (default: all). */
 export async function samples(span_ms: number, step_ms: number, nodes = ['*']): Promise<Point[]> {
   const end = Math.floor(Date.now() / step_ms) * step_ms
   const begin = end - span_ms
-  const told = await run([['CLUSTER', 'SAMPLES', 'SINCE', String(begin)]], nodes)
-  const steps = new Map<number, Map<string, Noted[]>>()
-  for (const { id, replies } of told) {
+  const results = await run([['CLUSTER', 'SAMPLES', 'SINCE', String(begin)]], nodes)
+  const steps = new Map<number, Map<string, Sample[]>>()
+  for (const { id, replies } of results) {
     for (const record of items(replies[0])) {
       const { time, json } = fields(record)
       const at = Math.floor(Number(time) / step_ms) * step_ms
       const step = steps.get(at) ?? steps.set(at, new Map()).get(at)!
-      const notes = step.get(id) ?? step.set(id, []).get(id)!
-      notes.push(JSON.parse(text(json)))
+      const nodeSamples = step.get(id) ?? step.set(id, []).get(id)!
+      nodeSamples.push(JSON.parse(text(json)))
     }
   }
-  const mean = (notes: Noted[]) =>
-    Object.fromEntries(Object.keys(notes[0]!).map((name) => [name, sum(notes, name) / notes.length]))
+  const mean = (nodeSamples: Sample[]) =>
+    Object.fromEntries(Object.keys(nodeSamples[0]!).map((name) => [name, sum(nodeSamples, name) / nodeSamples.length]))
   const points: Point[] = []
   for (let at = begin; at <= end; at += step_ms) {
     const step = steps.get(at)
-    points.push(step ? point(at, [...step.values()].map(mean)) : { at, ...NOTHING })
+    points.push(step ? point(at, [...step.values()].map(mean)) : { at, ...EMPTY_POINT })
   }
-  // The newest span has only begun.
+  // The current step may have no sample yet.
   if (points.at(-1)?.operations === null) points.pop()
   return points
 }

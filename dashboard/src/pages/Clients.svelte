@@ -1,67 +1,67 @@
-<!-- Who is connected, to which node, and what they do. -->
+<!-- Client connections of all nodes. -->
 <script lang="ts">
-  import { run, say } from '../lib/api'
+  import { run, runOne } from '../lib/api'
   import { cluster } from '../lib/cluster.svelte'
-  import { bytes, counted, span } from '../lib/format'
-  import { Look } from '../lib/look.svelte'
+  import { bytes, pluralize, span } from '../lib/format'
+  import { Query } from '../lib/query.svelte'
   import { text } from '../lib/reply'
-  import Empty from '../parts/Empty.svelte'
-  import Scroll from '../parts/Scroll.svelte'
-  import Sure from '../parts/Sure.svelte'
+  import EmptyState from '../components/EmptyState.svelte'
+  import ScrollRegion from '../components/ScrollRegion.svelte'
+  import ConfirmButton from '../components/ConfirmButton.svelte'
 
-  const SHOWN = 200
-  /** The page's own connections last as long as an answer. */
-  const OWN = 'dashboard'
+  const ROWS_MAX = 200
+  /** Client name of the dashboard's own short-lived connections, which are hidden. */
+  const DASHBOARD_CLIENT_NAME = 'dashboard'
 
   type Client = Record<string, string> & { node: string }
 
-  let [wanted, trouble] = $state(['', ''])
+  let [search, errorMessage] = $state(['', ''])
 
   async function clients(): Promise<Client[]> {
-    const told = await run([['CLIENT', 'LIST']], ['*'])
+    const results = await run([['CLIENT', 'LIST']], ['*'])
     const read = (line: string) => Object.fromEntries(line.split(' ').map((pair) => pair.split(/=(.*)/s).slice(0, 2)))
-    const all = told.flatMap(({ id, replies }) =>
+    const all = results.flatMap(({ id, replies }) =>
       text(replies[0]).split('\n').filter(Boolean).map((line) => ({ ...read(line), node: id }) as Client),
     )
-    return all.filter((client) => client.name !== OWN)
+    return all.filter((client) => client.name !== DASHBOARD_CLIENT_NAME)
   }
 
-  const look = new Look(clients, 3000)
-  const fitting = $derived(
-    (look.value ?? []).filter((client) =>
-      [client.addr, client.name, client.user, client['lib-name'], client.cmd, cluster.address(client.node)].join(' ').includes(wanted.trim()),
+  const query = new Query(clients, 3000)
+  const matches = $derived(
+    (query.value ?? []).filter((client) =>
+      [client.addr, client.name, client.user, client['lib-name'], client.cmd, cluster.address(client.node)].join(' ').includes(search.trim()),
     ),
   )
 
-  async function end(client: Client) {
+  async function disconnect(client: Client) {
     try {
-      await say(['CLIENT', 'KILL', 'ID', client.id!], client.node)
-      trouble = ''
+      await runOne(['CLIENT', 'KILL', 'ID', client.id!], client.node)
+      errorMessage = ''
     } catch (error) {
-      trouble = cluster.fail(error)
+      errorMessage = cluster.handleError(error)
     }
-    look.again()
+    query.refresh()
   }
 </script>
 
 <div class="stack">
   <div class="row between">
     <h1>Clients</h1>
-    <input type="search" bind:value={wanted} placeholder="Address, name, user, command" aria-label="Find" />
+    <input type="search" bind:value={search} placeholder="Address, name, user, command" aria-label="Search" />
   </div>
-  {#if trouble}<p class="bad" role="alert">{trouble}</p>{/if}
+  {#if errorMessage}<p class="bad" role="alert">{errorMessage}</p>{/if}
   <section class="card" aria-label="Clients">
-    {#if fitting.length}
-      <Scroll label="Clients">
+    {#if matches.length}
+      <ScrollRegion label="Clients">
         <table>
           <thead>
             <tr>
               <th>Client</th><th>User</th><th>Library</th><th>Node</th><th>Last command</th>
-              <th class="number">Connected</th><th class="number">Idle</th><th class="number">Memory</th><th><span class="unseen">What to do</span></th>
+              <th class="number">Connected</th><th class="number">Idle</th><th class="number">Memory</th><th><span class="sr-only">Actions</span></th>
             </tr>
           </thead>
           <tbody>
-            {#each fitting.slice(0, SHOWN) as client (client.node + client.id)}
+            {#each matches.slice(0, ROWS_MAX) as client (client.node + client.id)}
               <tr>
                 <td class="mono">{client.addr}{#if client.name}<br /><span class="muted">{client.name}</span>{/if}</td>
                 <td>{client.user}</td>
@@ -71,14 +71,14 @@
                 <td class="number">{span(Number(client.age))}</td>
                 <td class="number">{span(Number(client.idle))}</td>
                 <td class="number">{bytes(Number(client['tot-mem']))}</td>
-                <td class="number"><Sure word="Disconnect" about={client.addr!} act={() => end(client)} /></td>
+                <td class="number"><ConfirmButton action="Disconnect" subject={client.addr!} onconfirm={() => disconnect(client)} /></td>
               </tr>
             {/each}
           </tbody>
         </table>
-      </Scroll>
-      {#if fitting.length > SHOWN}<p class="muted small">{counted(fitting.length - SHOWN, 'more client')}; find one above.</p>{/if}
-    {:else}<Empty {look} text={wanted ? 'Nobody fits.' : 'Nobody is connected.'} />{/if}
+      </ScrollRegion>
+      {#if matches.length > ROWS_MAX}<p class="muted small">{pluralize(matches.length - ROWS_MAX, 'more client')}. Use the search to narrow the list.</p>{/if}
+    {:else}<EmptyState {query} text={search ? 'No matching clients.' : 'No clients connected.'} />{/if}
   </section>
 </div>
 

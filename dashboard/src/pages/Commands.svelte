@@ -1,14 +1,14 @@
-<!-- Which commands cost most, and which single ones were slow or large. -->
+<!-- Per-command statistics and the command log (slow commands, large requests and large replies). -->
 <script lang="ts">
   import { untrack } from 'svelte'
   import { run } from '../lib/api'
   import { cluster } from '../lib/cluster.svelte'
   import { bytes, clock, count, micros } from '../lib/format'
-  import { Look } from '../lib/look.svelte'
+  import { Query } from '../lib/query.svelte'
   import { items, text } from '../lib/reply'
-  import Choice from '../parts/Choice.svelte'
-  import Empty from '../parts/Empty.svelte'
-  import Scroll from '../parts/Scroll.svelte'
+  import SegmentedControl from '../components/SegmentedControl.svelte'
+  import EmptyState from '../components/EmptyState.svelte'
+  import ScrollRegion from '../components/ScrollRegion.svelte'
 
   type Kind = 'all' | 'slow' | 'large-request' | 'large-reply'
   type Row = { name: string; calls: number; usec: number; failed: number; p99: number }
@@ -28,29 +28,29 @@
 
   let kind = $state<Kind>('all')
 
-  /** `cmdstat_get:calls=3,usec=9,…` of all nodes, added up. */
+  /** Sums the `cmdstat_get:calls=3,usec=9,…` lines of all nodes. The p99 is the highest of any node. */
   async function commands(): Promise<Row[]> {
     const rows = new Map<string, Row>()
     for (const { replies } of await run([['INFO', 'commandstats', 'latencystats']], ['*'])) {
       for (const line of text(replies[0]).split('\n')) {
-        const [, about, name, told] = /^(cmdstat|latency_percentiles_usec)_([^:]+):(.*)/.exec(line) ?? []
+        const [, section, name, values] = /^(cmdstat|latency_percentiles_usec)_([^:]+):(.*)/.exec(line) ?? []
         if (!name) continue
         const row = rows.get(name) ?? { name, calls: 0, usec: 0, failed: 0, p99: 0 }
         rows.set(name, row)
-        const figures = Object.fromEntries(told!.trim().split(',').map((pair) => pair.split('=')))
-        if (about === 'cmdstat') {
-          row.calls += +figures.calls
-          row.usec += +figures.usec
-          row.failed += +figures.failed_calls + +figures.rejected_calls
-        } else row.p99 = Math.max(row.p99, +figures.p99)
+        const stats = Object.fromEntries(values!.trim().split(',').map((pair) => pair.split('=')))
+        if (section === 'cmdstat') {
+          row.calls += +stats.calls
+          row.usec += +stats.usec
+          row.failed += +stats.failed_calls + +stats.rejected_calls
+        } else row.p99 = Math.max(row.p99, +stats.p99)
       }
     }
     return [...rows.values()].sort((one, other) => other.usec - one.usec)
   }
 
   async function log(kind: string): Promise<Entry[]> {
-    const told = await run([['COMMANDLOG', 'GET', '100', kind]], ['*'])
-    const entries = told.flatMap(({ id: node, replies }) =>
+    const results = await run([['COMMANDLOG', 'GET', '100', kind]], ['*'])
+    const entries = results.flatMap(({ id: node, replies }) =>
       items(replies[0]).map((entry) => {
         const [id, at, cost, words, client, name] = items(entry)
         return {
@@ -67,33 +67,33 @@
     return entries.sort((one, other) => other.at - one.at || other.cost - one.cost).slice(0, 200)
   }
 
-  const all = new Look(() => commands(), 5000)
-  const entries = new Look(() => (kind === 'all' ? Promise.resolve([]) : log(kind)), 5000)
+  const all = new Query(() => commands(), 5000)
+  const entries = new Query(() => (kind === 'all' ? Promise.resolve([]) : log(kind)), 5000)
   $effect(() => {
     void kind
-    untrack(entries.again)
+    untrack(entries.refresh)
   })
 
   const rows = $derived(all.value ?? [])
   const total = $derived(rows.reduce((sum, row) => sum + row.usec, 0))
-  const shown = $derived(kind === 'slow' ? micros : bytes)
+  const formatCost = $derived(kind === 'slow' ? micros : bytes)
 </script>
 
 <div class="stack">
   <div class="row between">
     <h1>Commands</h1>
-    <Choice label="Which" bind:value={kind} options={Object.entries(TITLES) as [Kind, string][]} />
+    <SegmentedControl label="View" bind:value={kind} options={Object.entries(TITLES) as [Kind, string][]} />
   </div>
 
   <section class="card" aria-label={TITLES[kind]}>
     {#if kind === 'all'}
       {#if rows.length}
-        <Scroll label="Commands">
+        <ScrollRegion label="Commands">
           <table>
             <thead>
               <tr>
-                <th>Command</th><th class="number">Calls</th><th class="number">Each</th><th class="number">99 % within</th>
-                <th class="number">Errors</th><th class="share">Share of the time</th>
+                <th>Command</th><th class="number">Calls</th><th class="number">Mean</th><th class="number">p99</th>
+                <th class="number">Errors</th><th class="share">Share of total time</th>
               </tr>
             </thead>
             <tbody>
@@ -109,17 +109,17 @@
               {/each}
             </tbody>
           </table>
-        </Scroll>
-      {:else}<Empty look={all} text="No commands have run yet." />{/if}
+        </ScrollRegion>
+      {:else}<EmptyState query={all} text="No commands have run yet." />{/if}
     {:else if entries.value?.length}
-      <Scroll label="Commands">
+      <ScrollRegion label="Commands">
         <table>
-          <thead><tr><th>Time</th><th class="number">{kind === 'slow' ? 'Took' : 'Size'}</th><th>Command</th><th>Client</th><th>Node</th></tr></thead>
+          <thead><tr><th>Time</th><th class="number">{kind === 'slow' ? 'Duration' : 'Size'}</th><th>Command</th><th>Client</th><th>Node</th></tr></thead>
           <tbody>
             {#each entries.value as entry (entry.key)}
               <tr>
                 <td class="mono">{clock(entry.at)}</td>
-                <td class="number">{shown(entry.cost)}</td>
+                <td class="number">{formatCost(entry.cost)}</td>
                 <td class="words mono">{entry.words}</td>
                 <td class="mono">{entry.name || entry.client}</td>
                 <td class="mono">{cluster.address(entry.node)}</td>
@@ -127,8 +127,8 @@
             {/each}
           </tbody>
         </table>
-      </Scroll>
-    {:else}<Empty look={entries} text="There are none. What counts is set by {DIRECTIVES[kind]}." />{/if}
+      </ScrollRegion>
+    {:else}<EmptyState query={entries} text="No entries. The threshold is set by {DIRECTIVES[kind]}." />{/if}
   </section>
 </div>
 

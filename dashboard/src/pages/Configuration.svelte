@@ -1,82 +1,82 @@
-<!-- Every directive: what it is, what it does, and a way to change it. -->
+<!-- Lists and edits configuration directives. -->
 <script lang="ts">
-  import { directives, run, type Told } from '../lib/api'
+  import { directives, run, type NodeResult } from '../lib/api'
   import { cluster } from '../lib/cluster.svelte'
-  import { Look } from '../lib/look.svelte'
+  import { Query } from '../lib/query.svelte'
   import { fields, isError, text } from '../lib/reply'
-  import Empty from '../parts/Empty.svelte'
+  import EmptyState from '../components/EmptyState.svelte'
 
   type Directive = {
     name: string
     form: string
-    initial: string
+    defaultValue: string
     when: string
-    does: string
-    /** It describes a single node, so that nobody is surprised that nodes differ. */
-    isOwn: boolean
-    /** The values of the nodes that answer, each once. */
+    description: string
+    /** Node-specific directives are expected to differ between nodes. */
+    isPerNode: boolean
+    /** Distinct values among the reachable nodes. */
     values: string[]
   }
 
   const SECRET = /pass$|^masterauth$/
 
-  let wanted = $state('')
-  let isChanged = $state(false)
+  let search = $state('')
+  let onlyChanged = $state(false)
   let edited = $state<string | null>(null)
-  let [value, trouble] = $state(['', ''])
+  let [value, errorMessage] = $state(['', ''])
   let isBusy = $state(false)
 
-  /** Nobody is to read a password over a shoulder. */
-  const hidden = (name: string, value: string) => (SECRET.test(name) && value ? '••••••' : value)
+  /** Masks passwords. */
+  const mask = (name: string, value: string) => (SECRET.test(name) && value ? '••••••' : value)
   const plain = (markdown: string) => markdown.replaceAll('`', '')
 
   async function groups(): Promise<{ title: string; directives: Directive[] }[]> {
-    const [told, manual] = await Promise.all([run([['CONFIG', 'GET', '*']], ['*']), directives()])
-    const refused = told.find(({ replies }) => isError(replies[0]))
-    if (refused) throw new Error(text(refused.replies[0]))
-    const nodes = told.filter((it) => !it.error).map(({ replies }) => fields(replies[0]))
+    const [results, manual] = await Promise.all([run([['CONFIG', 'GET', '*']], ['*']), directives()])
+    const failed = results.find(({ replies }) => isError(replies[0]))
+    if (failed) throw new Error(text(failed.replies[0]))
+    const nodes = results.filter((it) => !it.error).map(({ replies }) => fields(replies[0]))
     return manual.map(([title, group]) => ({
       title,
-      directives: group.map(([name, [, form, initial, when, does], isOwn]) => ({
+      directives: group.map(([name, [, form, defaultValue, when, description], isPerNode]) => ({
         name,
         form: plain(form),
-        initial: plain(initial),
+        defaultValue: plain(defaultValue),
         when,
-        does: plain(does),
-        isOwn,
-        values: [...new Set(nodes.map((node) => hidden(name, text(node[name]))))].sort(),
+        description: plain(description),
+        isPerNode,
+        values: [...new Set(nodes.map((node) => mask(name, text(node[name]))))].sort(),
       })),
     }))
   }
 
-  const look = new Look(groups)
-  const differs = (it: Directive) => it.values.some((value) => value !== it.initial && !(value === '' && (it.initial === 'none' || it.initial === 'empty')))
+  const query = new Query(groups)
+  const differs = (it: Directive) => it.values.some((value) => value !== it.defaultValue && !(value === '' && (it.defaultValue === 'none' || it.defaultValue === 'empty')))
   const shown = $derived(
-    (look.value ?? [])
+    (query.value ?? [])
       .map(({ title, directives }) => ({
         title,
         directives: directives.filter(
-          (it) => (it.name + it.does).toLowerCase().includes(wanted.trim().toLowerCase()) && (!isChanged || differs(it)),
+          (it) => (it.name + it.description).toLowerCase().includes(search.trim().toLowerCase()) && (!onlyChanged || differs(it)),
         ),
       }))
       .filter((group) => group.directives.length),
   )
 
-  /** A directive of the shard is taken by its leader only, which tells the others. */
-  const isTaken = ({ id, replies, error }: Told) =>
+  /** Errors from followers are ignored: only the leader accepts a shard-wide directive, and then replicates it. */
+  const isAccepted = ({ id, replies, error }: NodeResult) =>
     !error && (!isError(replies[0]) || cluster.node(id)?.role === 'follower')
 
   async function change(event: SubmitEvent, name: string) {
     event.preventDefault()
     isBusy = true
     try {
-      const told = await run([['CONFIG', 'SET', name, value]], ['*'])
-      const refused = told.find((it) => !isTaken(it))
-      trouble = refused ? `${cluster.address(refused.id)}: ${refused.error ?? text(refused.replies[0])}` : ''
-      if (!refused) edited = null
-      await look.again()
+      const results = await run([['CONFIG', 'SET', name, value]], ['*'])
+      const failed = results.find((it) => !isAccepted(it))
+      errorMessage = failed ? `${cluster.address(failed.id)}: ${failed.error ?? text(failed.replies[0])}` : ''
+      if (!failed) edited = null
+      await query.refresh()
     } catch (error) {
-      trouble = cluster.fail(error)
+      errorMessage = cluster.handleError(error)
     }
     isBusy = false
   }
@@ -86,8 +86,8 @@
   <div class="row between">
     <h1>Configuration</h1>
     <div class="row">
-      <label class="row"><input type="checkbox" bind:checked={isChanged} />Only what is not the default</label>
-      <input type="search" bind:value={wanted} placeholder="Name or purpose" aria-label="Find" />
+      <label class="row"><input type="checkbox" bind:checked={onlyChanged} />Non-default values only</label>
+      <input type="search" bind:value={search} placeholder="Name or description" aria-label="Search" />
     </div>
   </div>
   {#each shown as { title, directives } (title)}
@@ -106,29 +106,29 @@
                   <!-- svelte-ignore a11y_autofocus -->
                   <input class="mono" bind:value autofocus aria-label="New value of {it.name}" />
                   <button class="primary" disabled={isBusy}>Set on all nodes</button>
-                  <button type="button" onclick={() => (edited = null)}>Leave it</button>
+                  <button type="button" onclick={() => (edited = null)}>Cancel</button>
                 </form>
-                {#if trouble}<p class="bad" role="alert">{trouble}</p>{/if}
+                {#if errorMessage}<p class="bad" role="alert">{errorMessage}</p>{/if}
               {:else}
                 <p class="value">
-                  {#if it.values.length > 1 && !it.isOwn}<span class="warn">nodes differ: </span>{/if}
+                  {#if it.values.length > 1 && !it.isPerNode}<span class="warn">nodes differ: </span>{/if}
                   <span class="mono">{it.values.map((value) => value || '""').join(', ')}</span>
-                  {#if differs(it)}<span class="muted small">default {it.initial}</span>{/if}
-                  {#if it.when === 'running' && !it.isOwn}
-                    <button class="plain" onclick={() => ([edited, value, trouble] = [it.name, SECRET.test(it.name) ? '' : (it.values[0] ?? ''), ''])}>
-                      Change<span class="unseen"> {it.name}</span>
+                  {#if differs(it)}<span class="muted small">default {it.defaultValue}</span>{/if}
+                  {#if it.when === 'running' && !it.isPerNode}
+                    <button class="plain" onclick={() => ([edited, value, errorMessage] = [it.name, SECRET.test(it.name) ? '' : (it.values[0] ?? ''), ''])}>
+                      Change<span class="sr-only"> {it.name}</span>
                     </button>
                   {/if}
                 </p>
               {/if}
-              <p class="muted">{it.does}</p>
+              <p class="muted">{it.description}</p>
             </div>
           </li>
         {/each}
       </ul>
     </section>
   {:else}
-    <section class="card"><Empty {look} text="No directive fits." /></section>
+    <section class="card"><EmptyState {query} text="No matching directives." /></section>
   {/each}
 </div>
 

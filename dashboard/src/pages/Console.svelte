@@ -1,22 +1,22 @@
-<!-- Commands by hand, as in redis-cli, with what they take. -->
+<!-- Interactive console in the style of redis-cli, with completion and syntax hints. -->
 <script lang="ts">
   import { tick } from 'svelte'
-  import { run, say } from '../lib/api'
+  import { run, runOne } from '../lib/api'
   import { cluster } from '../lib/cluster.svelte'
-  import { fields, isError, items, printed, text, type Reply } from '../lib/reply'
-  import { session as said } from '../lib/said.svelte'
+  import { fields, isError, items, formatReply, text, type Reply } from '../lib/reply'
+  import { consoleHistory } from '../lib/console-history.svelte'
 
-  const KEPT = 200
-  const PATIENCE_MS = 30_000
-  /** These go on answering, or say nothing: the page waits for one answer to each command. */
-  const ENDLESS = ['MONITOR', 'SUBSCRIBE', 'PSUBSCRIBE', 'SSUBSCRIBE', 'SYNC', 'PSYNC']
+  const HISTORY_MAX = 200
+  const TIMEOUT_MS = 30_000
+  /** Unsupported here, because the console expects exactly one reply per command. */
+  const STREAMING_COMMANDS = ['MONITOR', 'SUBSCRIBE', 'PSUBSCRIBE', 'SSUBSCRIBE', 'SYNC', 'PSYNC']
 
-  type Docs = { name: string; summary: string; takes: string }
+  type Docs = { name: string; summary: string; syntax: string }
 
   let input = $state('')
   let node = $state('')
   let docs = $state.raw<Docs[]>([])
-  let place = $state(-1)
+  let historyIndex = $state(-1)
   let picked = $state(0)
   let isBusy = $state(false)
   let isOpen = $state(true)
@@ -24,13 +24,13 @@
   let field: HTMLInputElement
 
   $effect(() => {
-    say(['COMMAND', 'DOCS']).then((reply) => (docs = read(reply)), () => {})
+    runOne(['COMMAND', 'DOCS']).then((reply) => (docs = read(reply)), () => {})
   })
 
   function read(reply: Reply): Docs[] {
     return Object.entries(fields(reply)).flatMap(([name, doc]) => {
-      const { summary, arguments: takes, subcommands } = fields(doc)
-      const own = { name: name.toUpperCase().replace('|', ' '), summary: text(summary), takes: items(takes).map(grammar).join(' ') }
+      const { summary, arguments: syntax, subcommands } = fields(doc)
+      const own = { name: name.toUpperCase().replace('|', ' '), summary: text(summary), syntax: items(syntax).map(grammar).join(' ') }
       return subcommands ? read(subcommands) : [own]
     })
   }
@@ -46,10 +46,10 @@
     return options.includes('optional') ? `[${many}]` : many
   }
 
-  /** Words as redis-cli takes them: in quotes there may be blanks, and in double ones escapes. */
+  /** Splits a line into arguments like redis-cli: quotes allow spaces, and double quotes allow escapes. */
   function split(line: string): string[] {
-    const words = line.match(/"(?:\\.|[^"\\])*"|'(?:\\'|[^'])*'|\S+/g) ?? []
-    return words.map((word) => {
+    const args = line.match(/"(?:\\.|[^"\\])*"|'(?:\\'|[^'])*'|\S+/g) ?? []
+    return args.map((word) => {
       if (word.startsWith('"') && word.endsWith('"') && word.length > 1) {
         const escapes: Record<string, string> = { n: '\n', r: '\r', t: '\t' }
         return word.slice(1, -1).replace(/\\(.)/g, (_, letter) => escapes[letter] ?? letter)
@@ -60,8 +60,8 @@
 
   const typed = $derived(input.trimStart().toUpperCase())
   const help = $derived(docs.filter(({ name }) => typed === name || typed.startsWith(`${name} `)).at(-1))
-  const fitting = $derived(typed && !help ? docs.filter(({ name }) => name.startsWith(typed)).slice(0, 8) : [])
-  const hasList = $derived(isOpen && fitting.length > 0)
+  const completions = $derived(typed && !help ? docs.filter(({ name }) => name.startsWith(typed)).slice(0, 8) : [])
+  const hasList = $derived(isOpen && completions.length > 0)
 
   function complete(name: string) {
     input = `${name} `
@@ -69,41 +69,41 @@
     field.focus()
   }
 
-  async function enter(event: SubmitEvent) {
+  async function submit(event: SubmitEvent) {
     event.preventDefault()
-    const words = split(input)
-    if (!words.length || isBusy) return
+    const args = split(input)
+    if (!args.length || isBusy) return
     const line = input.trim()
     isBusy = true
     let answer: string
     let at = node
     try {
-      answer = ENDLESS.includes(words[0]!.toUpperCase())
-        ? `(error) ${words[0]} goes on answering: use redis-cli`
-        : printed(await carry(words, (moved) => (at = moved)))
+      answer = STREAMING_COMMANDS.includes(args[0]!.toUpperCase())
+        ? `(error) ${args[0]} streams replies and is not supported here: use redis-cli`
+        : formatReply(await execute(args, (moved) => (at = moved)))
     } catch (error) {
-      answer = `(error) ${cluster.fail(error)}`
+      answer = `(error) ${cluster.handleError(error)}`
     }
-    said.lines = [...said.lines, { line, answer, node: at ? cluster.address(at) : '' }].slice(-KEPT)
-    ;[input, place, isBusy] = ['', -1, false]
+    consoleHistory.lines = [...consoleHistory.lines, { line, answer, node: at ? cluster.address(at) : '' }].slice(-HISTORY_MAX)
+    ;[input, historyIndex, isBusy] = ['', -1, false]
     await tick()
     end?.scrollIntoView({ block: 'nearest' })
     field?.focus()
   }
 
-  /** Follows a redirection once, unless a node was chosen. */
-  async function carry(words: string[], tell: (node: string) => void): Promise<Reply> {
-    const ask = async (node: string) => {
-      const [told] = await run([words], node ? [node] : [], PATIENCE_MS)
-      if (!told || told.error) throw new Error(told?.error ?? 'it is no node of this cluster')
-      return told.replies[0]!
+  /** Runs a command and follows one `MOVED` redirect, unless the user selected a node. */
+  async function execute(args: string[], onRedirect: (node: string) => void): Promise<Reply> {
+    const send = async (node: string) => {
+      const [result] = await run([args], node ? [node] : [], TIMEOUT_MS)
+      if (!result || result.error) throw new Error(result?.error ?? 'the node is not a member of this cluster')
+      return result.replies[0]!
     }
-    const reply = await ask(node)
+    const reply = await send(node)
     const [, address] = (isError(reply) && /^MOVED \d+ (\S+)/.exec(reply.error)) || []
     const owner = cluster.nodes.find((it) => it.address === address)
     if (node || !owner) return reply
-    tell(owner.id)
-    return ask(owner.id)
+    onRedirect(owner.id)
+    return send(owner.id)
   }
 
   function key(event: KeyboardEvent) {
@@ -111,15 +111,15 @@
     if (event.key === 'Escape') isOpen = false
     else if (event.key === 'Tab' && hasList) {
       event.preventDefault()
-      complete(fitting[picked]!.name)
+      complete(completions[picked]!.name)
     } else if (by && hasList && input) {
       event.preventDefault()
-      picked = (picked + by + fitting.length) % fitting.length
+      picked = (picked + by + completions.length) % completions.length
     } else if (by) {
       event.preventDefault()
-      const lines = said.lines.map(({ line }) => line)
-      place = Math.max(-1, Math.min(lines.length - 1, place - by))
-      input = place < 0 ? '' : lines.at(-1 - place)!
+      const lines = consoleHistory.lines.map(({ line }) => line)
+      historyIndex = Math.max(-1, Math.min(lines.length - 1, historyIndex - by))
+      input = historyIndex < 0 ? '' : lines.at(-1 - historyIndex)!
       isOpen = false
     }
   }
@@ -129,23 +129,23 @@
   <div class="row between">
     <h1>Console</h1>
     <select bind:value={node} aria-label="Node">
-      <option value="">Whoever has the key</option>
+      <option value="">Route by key</option>
       {#each cluster.nodes as it (it.id)}<option value={it.id}>{it.address}</option>{/each}
     </select>
   </div>
   <section class="card" aria-label="Console">
-    {#if !said.lines.length}
-      <p class="muted">Commands run as <strong>{cluster.user}</strong>, with the rights of that user. <kbd>Tab</kbd> completes, <kbd>↑</kbd> brings back.</p>
+    {#if !consoleHistory.lines.length}
+      <p class="muted">Commands run as <strong>{cluster.user}</strong>, with the permissions of that user. <kbd>Tab</kbd> completes, <kbd>↑</kbd> recalls earlier commands.</p>
     {/if}
     <ol role="log">
-      {#each said.lines as { line, answer, node }, at (at)}
+      {#each consoleHistory.lines as { line, answer, node }, at (at)}
         <li>
           <p class="mono"><span class="muted prompt" aria-hidden="true">&gt;</span><strong>{line}</strong> {#if node}<span class="muted">at {node}</span>{/if}</p>
           <pre class={{ bad: answer.startsWith('(error)') }}>{answer}</pre>
         </li>
       {/each}
     </ol>
-    <form onsubmit={enter} bind:this={end}>
+    <form onsubmit={submit} bind:this={end}>
       <input
         class="mono"
         bind:this={field}
@@ -154,8 +154,8 @@
         onkeydown={key}
         role="combobox"
         aria-expanded={hasList}
-        aria-controls="fitting"
-        aria-activedescendant={hasList ? `fitting-${picked}` : undefined}
+        aria-controls="completions"
+        aria-activedescendant={hasList ? `completions-${picked}` : undefined}
         aria-autocomplete="list"
         aria-label="Command"
         placeholder="GET key"
@@ -165,17 +165,17 @@
       />
       <button class="primary" disabled={isBusy}>{isBusy ? 'Waiting…' : 'Run'}</button>
     </form>
-    <ul id="fitting" role="listbox" aria-label="Commands">
+    <ul id="completions" role="listbox" aria-label="Commands">
       {#if hasList}
-        {#each fitting as { name, summary }, at (name)}
+        {#each completions as { name, summary }, at (name)}
           <!-- svelte-ignore a11y_click_events_have_key_events -->
-          <li id="fitting-{at}" role="option" aria-selected={at === picked} onclick={() => complete(name)}>
+          <li id="completions-{at}" role="option" aria-selected={at === picked} onclick={() => complete(name)}>
             <span class="mono">{name}</span> <span class="muted small">{summary}</span>
           </li>
         {/each}
       {/if}
     </ul>
-    {#if help}<p class="small help"><span class="mono">{help.name} {help.takes}</span><br /><span class="muted">{help.summary}</span></p>{/if}
+    {#if help}<p class="small help"><span class="mono">{help.name} {help.syntax}</span><br /><span class="muted">{help.summary}</span></p>{/if}
   </section>
 </div>
 

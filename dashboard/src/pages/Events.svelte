@@ -1,10 +1,10 @@
-<!-- What has happened to the cluster. -->
+<!-- Cluster event log with a filter by kind. -->
 <script lang="ts">
   import { events } from '../lib/events'
-  import { Look } from '../lib/look.svelte'
-  import Choice from '../parts/Choice.svelte'
-  import Empty from '../parts/Empty.svelte'
-  import Events from '../parts/Events.svelte'
+  import { Query } from '../lib/query.svelte'
+  import SegmentedControl from '../components/SegmentedControl.svelte'
+  import EmptyState from '../components/EmptyState.svelte'
+  import EventList from '../components/EventList.svelte'
 
   const KINDS = {
     all: () => true,
@@ -14,20 +14,20 @@
   }
 
   let kind = $state<keyof typeof KINDS>('all')
-  const look = new Look(() => events(500), 3000)
-  const shown = $derived((look.value ?? []).filter((event) => KINDS[kind](event.kind)))
+  const query = new Query(() => events(500), 3000)
+  const shown = $derived((query.value ?? []).filter((event) => KINDS[kind](event.kind)))
 </script>
 
 <div class="stack">
   <div class="row between">
     <h1>Events</h1>
-    <Choice
-      label="Which"
+    <SegmentedControl
+      label="Event type"
       bind:value={kind}
       options={[['all', 'All'], ['leaders', 'Nodes and leaders'], ['slots', 'Slots'], ['changes', 'Changes']]}
     />
   </div>
   <section class="card" aria-label="Events">
-    {#if shown.length}<Events events={shown} long />{:else}<Empty {look} text="Nothing of this kind has happened." />{/if}
+    {#if shown.length}<EventList events={shown} long />{:else}<EmptyState {query} text="No events of this type." />{/if}
   </section>
 </div>

@@ -1,34 +1,34 @@
-<!-- Whether something is wrong, and where. -->
+<!-- Cluster health, key metrics, shards and recent events. -->
 <script lang="ts">
   import { cluster } from '../lib/cluster.svelte'
   import { events } from '../lib/events'
-  import { bytes, count, counted, micros, short } from '../lib/format'
-  import { Look } from '../lib/look.svelte'
+  import { bytes, count, pluralize, micros, short } from '../lib/format'
+  import { Query } from '../lib/query.svelte'
   import { samples, type Point } from '../lib/samples'
-  import Drawing from '../parts/Drawing.svelte'
-  import Events from '../parts/Events.svelte'
-  import Icon from '../parts/Icon.svelte'
-  import Findings from '../parts/Findings.svelte'
-  import Jobs from '../parts/Jobs.svelte'
-  import NodeDialog from '../parts/NodeDialog.svelte'
-  import Spark from '../parts/Spark.svelte'
+  import ShardGrid from '../components/ShardGrid.svelte'
+  import EventList from '../components/EventList.svelte'
+  import Icon from '../components/Icon.svelte'
+  import Findings from '../components/Findings.svelte'
+  import MigrationList from '../components/MigrationList.svelte'
+  import NodeDialog from '../components/NodeDialog.svelte'
+  import Sparkline from '../components/Sparkline.svelte'
 
-  const survey = $derived(cluster.survey!)
-  const news = new Look(() => events(60), 3000)
-  const past = new Look(() => samples(15 * 60e3, 10e3), 10_000)
+  const status = $derived(cluster.status!)
+  const recent = new Query(() => events(60), 3000)
+  const metrics = new Query(() => samples(15 * 60e3, 10e3), 10_000)
 
   const TITLES = {
-    ok: 'All is well',
-    degraded: 'Everything is served, with less redundancy than meant',
+    ok: 'Healthy',
+    degraded: 'Degraded: all slots are served, with reduced redundancy',
     broken: 'Part of the cluster is unavailable',
   }
 
   let chosen = $state<string | null>(null)
-  const jobs = $derived(survey.jobs.filter((job) => job.state !== 'moved' && job.state !== 'cancelled'))
+  const jobs = $derived(status.jobs.filter((job) => job.state !== 'moved' && job.state !== 'cancelled'))
   const nodes = $derived(cluster.nodes)
 
-  // A young cluster's curve begins where it does.
-  const points = $derived((past.value ?? []).slice(past.value?.findIndex((point) => point.operations !== null)))
+  // Sparklines start at the first sample.
+  const points = $derived((metrics.value ?? []).slice(metrics.value?.findIndex((point) => point.operations !== null)))
   const last = (name: keyof Point) => points.findLast((point) => point[name] !== null)?.[name] ?? null
   const of = (name: keyof Point) => points.map((point) => point[name])
   const memory = $derived(nodes.reduce((sum, node) => sum + (node.memory_bytes ?? 0), 0))
@@ -37,59 +37,59 @@
 
 <div class="stack">
   <div>
-    {#if cluster.trouble}<h1 class="broken"><Icon name="broken" size={20} />The state of the cluster is unknown</h1>
-    {:else}<h1 class="{survey.state}"><Icon name={survey.state} size={20} />{TITLES[survey.state]}</h1>{/if}
+    {#if cluster.errorMessage}<h1 class="broken"><Icon name="broken" size={20} />Cluster state unknown</h1>
+    {:else}<h1 class="{status.state}"><Icon name={status.state} size={20} />{TITLES[status.state]}</h1>{/if}
     <p class="muted">
-      {counted(survey.shards.length, 'shard')}, {counted(nodes.length, 'node')}, {counted(survey.keys, 'key')}
+      {pluralize(status.shards.length, 'shard')}, {pluralize(nodes.length, 'node')}, {pluralize(status.keys, 'key')}
     </p>
   </div>
 
-  {#if survey.findings.length}<Findings findings={survey.findings} />{/if}
+  {#if status.findings.length}<Findings findings={status.findings} />{/if}
 
   <dl class="tiles">
     <div class="card">
       <dt>Commands per second</dt>
-      <dd>{short(cluster.past.at(-1)?.operations ?? 0)}</dd>
-      <Spark values={of('operations')} />
+      <dd>{short(cluster.samples.at(-1)?.operations ?? 0)}</dd>
+      <Sparkline values={of('operations')} />
     </div>
     <div class="card">
       <dt title="From the arrival of a command to its reply, including the wait for the commit">Latency, p99</dt>
       <dd>{last('p99') === null ? '–' : micros(last('p99')!)}</dd>
-      <Spark values={of('p99')} />
+      <Sparkline values={of('p99')} />
     </div>
     <div class="card">
       <dt>Hit ratio</dt>
       <dd>{ratio(last('hits'))}</dd>
-      <Spark values={of('hits')} />
+      <Sparkline values={of('hits')} />
     </div>
     <div class="card">
-      <dt>Memory of all nodes</dt>
+      <dt>Total memory</dt>
       <dd>{bytes(memory)}</dd>
-      <Spark values={of('memory')} />
+      <Sparkline values={of('memory')} />
     </div>
     <div class="card">
       <dt>Clients</dt>
       <dd>{count(nodes.reduce((sum, node) => sum + Math.max(cluster.info(node.id, 'connected_clients') - 1, 0), 0))}</dd>
-      <Spark values={of('clients')} />
+      <Sparkline values={of('clients')} />
     </div>
   </dl>
 
   <section class="card" aria-labelledby="nodes">
-    <h2 id="nodes">Shards and their nodes</h2>
-    <Drawing shards={survey.shards} choose={(node) => (chosen = node.id)} />
+    <h2 id="nodes">Shards and nodes</h2>
+    <ShardGrid shards={status.shards} choose={(node) => (chosen = node.id)} />
   </section>
 
   {#if jobs.length}
     <section class="card" aria-labelledby="jobs">
-      <h2 id="jobs">Slots on the move</h2>
-      <Jobs {jobs} />
+      <h2 id="jobs">Active slot migrations</h2>
+      <MigrationList {jobs} />
     </section>
   {/if}
 
-  <section class="card" aria-labelledby="news">
-    <h2 id="news">What has happened</h2>
-    {#if news.value?.length}<Events events={news.value.slice(0, 8)} />
-    {:else}<p class="muted">{news.trouble || (news.value ? 'Nothing yet.' : 'Asking the nodes…')}</p>{/if}
+  <section class="card" aria-labelledby="recent">
+    <h2 id="recent">Recent events</h2>
+    {#if recent.value?.length}<EventList events={recent.value.slice(0, 8)} />
+    {:else}<p class="muted">{recent.errorMessage || (recent.value ? 'No events yet.' : 'Loading…')}</p>{/if}
   </section>
 </div>
 

@@ -1,11 +1,11 @@
-<!-- One of a few, side by side. -->
+<!-- A row of mutually exclusive buttons. Each option is `[value, label, isDisabled?]`. -->
 <script lang="ts" generics="T extends string">
   let { label, options, value = $bindable() }: { label: string; options: [T, string, boolean?][]; value: T } = $props()
 </script>
 
 <div role="group" aria-label={label}>
-  {#each options as [name, title, isOff] (name)}
-    <button aria-pressed={value === name} disabled={isOff} onclick={() => (value = name)}>{title}</button>
+  {#each options as [name, title, isDisabled] (name)}
+    <button aria-pressed={value === name} disabled={isDisabled} onclick={() => (value = name)}>{title}</button>
   {/each}
 </div>
 

@@ -1,52 +1,52 @@
-<!-- Moves of slots, with what can be done about them. -->
+<!-- Slot migration jobs with progress and pause, resume and cancel controls. -->
 <script lang="ts">
-  import { say, type Job } from '../lib/api'
+  import { runOne, type Job } from '../lib/api'
   import { cluster } from '../lib/cluster.svelte'
-  import { bytes, clock, count, counted, ranges, span } from '../lib/format'
-  import Sure from './Sure.svelte'
+  import { bytes, clock, count, pluralize, ranges, span } from '../lib/format'
+  import ConfirmButton from './ConfirmButton.svelte'
 
   const { jobs }: { jobs: Job[] } = $props()
 
-  let trouble = $state('')
+  let errorMessage = $state('')
   let isBusy = $state(false)
 
   const size = (job: Job) => job.slots.reduce((sum, [first, last]) => sum + last - first + 1, 0)
   const hasEnded = (job: Job) => job.state === 'moved' || job.state === 'cancelled'
-  const part = (job: Job) => (job.state === 'moved' ? 1 : Math.min(job.keys_sent / Math.max(job.keys_total, 1), 0.99))
-  const WORDS = {
-    streaming: 'keys are copied',
-    sealed: 'the last keys are on their way',
+  const progress = (job: Job) => (job.state === 'moved' ? 1 : Math.min(job.keys_sent / Math.max(job.keys_total, 1), 0.99))
+  const STATE_LABELS = {
+    streaming: 'copying keys',
+    sealed: 'sealed, copying the last keys',
     paused: 'paused',
     moved: 'done',
-    cancelled: 'cancelled: the slots have stayed',
+    cancelled: 'canceled (slots stay on the source)',
   }
 
-  function left(job: Job): string {
+  function timeLeft(job: Job): string {
     const missing = (job.keys_total - job.keys_sent) * (job.bytes_sent / job.keys_sent)
     const seconds = missing / job.bytes_per_second
     return Number.isFinite(seconds) && seconds > 0 && job.state === 'streaming' ? `, ${span(Math.ceil(seconds))} left` : ''
   }
 
-  async function change(job: Job, word: string) {
+  async function change(job: Job, subcommand: string) {
     isBusy = true
     try {
-      await say(['CLUSTER', 'MIGRATION', word, 'ID', job.id])
-      trouble = ''
-      await cluster.look()
+      await runOne(['CLUSTER', 'MIGRATION', subcommand, 'ID', job.id])
+      errorMessage = ''
+      await cluster.refresh()
     } catch (error) {
-      trouble = cluster.fail(error)
+      errorMessage = cluster.handleError(error)
     }
     isBusy = false
   }
 </script>
 
-{#if trouble}<p class="bad" role="alert">{trouble}</p>{/if}
+{#if errorMessage}<p class="bad" role="alert">{errorMessage}</p>{/if}
 <ul>
   {#each jobs as job (job.id)}
     <li>
       <div class="row between">
         <span>
-          <strong>{counted(size(job), 'slot')}</strong> from shard {cluster.letter(job.source)} to {cluster.letter(job.dest)}
+          <strong>{pluralize(size(job), 'slot')}</strong> from shard {cluster.letter(job.source)} to {cluster.letter(job.dest)}
           <span class="muted small" title={ranges(job.slots)}>{ranges(job.slots).slice(0, 60)}</span>
         </span>
         {#if !hasEnded(job)}
@@ -56,16 +56,16 @@
             {:else}
               <button disabled={isBusy} onclick={() => change(job, 'PAUSE')}>Pause</button>
             {/if}
-            <Sure word="Cancel" about="the move of {counted(size(job), 'slot')}" {isBusy} act={() => change(job, 'CANCEL')} />
+            <ConfirmButton action="Cancel" subject="the migration of {pluralize(size(job), 'slot')}" {isBusy} onconfirm={() => change(job, 'CANCEL')} />
           </span>
         {/if}
       </div>
       {#if !hasEnded(job)}
-        <progress value={part(job)} max="1" aria-label="Progress">{Math.round(part(job) * 100)} %</progress>
+        <progress value={progress(job)} max="1" aria-label="Progress">{Math.round(progress(job) * 100)} %</progress>
       {/if}
       <p class="muted small">
-        {WORDS[job.state] ?? job.state}{#if hasEnded(job)}{` at ${clock(job.ended_ms)}`}{/if}:
-        {count(Math.min(job.keys_sent, job.keys_total))} of {counted(job.keys_total, 'key')}, {bytes(job.bytes_sent)}{left(job)}
+        {STATE_LABELS[job.state] ?? job.state}{#if hasEnded(job)}{` at ${clock(job.ended_ms)}`}{/if}:
+        {count(Math.min(job.keys_sent, job.keys_total))} of {pluralize(job.keys_total, 'key')}, {bytes(job.bytes_sent)}{timeLeft(job)}
         {#if job.attempt > 1}, attempt {job.attempt}{/if}
         {#if job.last_error}<span class="warn">{job.last_error}</span>{/if}
       </p>

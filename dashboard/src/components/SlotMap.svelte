@@ -1,4 +1,4 @@
-<!-- All 16384 slots as a square of 128 by 128, in the order of their numbers. -->
+<!-- Draws the 16384 slots as a 128 by 128 grid, in slot order. -->
 <script lang="ts">
   import { letter } from '../lib/format'
   import { SLOTS } from '../lib/slots'
@@ -6,9 +6,9 @@
   const SIDE = 128
 
   type Props = {
-    /** The place of the shard of each slot; -1 for none. */
+    /** Index of the shard that owns each slot, or -1. */
     owners: Int16Array
-    /** 0 to 1 for each slot, or nothing to show whose they are. */
+    /** Intensity from 0 to 1 for each slot, or null to color by owner. */
     heat: Float32Array | null
     moving: Set<number>
     slot: number
@@ -18,16 +18,16 @@
 
   let canvas: HTMLCanvasElement
   let width = $state(0)
-  /** Changes with the colours. */
+  /** Incremented on a theme change to trigger a redraw. */
   let theme = $state(0)
 
   $effect(() => {
-    const turned = () => theme++
-    const observer = new MutationObserver(turned)
+    const onThemeChange = () => theme++
+    const observer = new MutationObserver(onThemeChange)
     observer.observe(document.documentElement, { attributeFilter: ['data-theme'] })
     const system = matchMedia('(prefers-color-scheme: dark)')
-    system.addEventListener('change', turned)
-    return () => (observer.disconnect(), system.removeEventListener('change', turned))
+    system.addEventListener('change', onThemeChange)
+    return () => (observer.disconnect(), system.removeEventListener('change', onThemeChange))
   })
 
   $effect(() => {
@@ -38,25 +38,25 @@
     const edge = (at: number) => Math.round(at * cell)
     const context = canvas.getContext('2d')!
     const style = getComputedStyle(canvas)
-    const [accent, ground, alarm, text] = [style.color, style.backgroundColor, style.outlineColor, style.caretColor]
+    const [accent, ground, highlight, text] = [style.color, style.backgroundColor, style.outlineColor, style.caretColor]
     const gap = cell > 3.5 && heat ? 1 : 0
     context.fillStyle = ground
     context.fillRect(0, 0, size, size)
     const count = Math.max(...owners) + 1
     for (let at = 0; at < SLOTS; at++) {
       const owner = owners[at]!
-      const isLost = owner < 0
-      // Neighbouring shards differ by their shade, and by the letter that is written on them.
+      const isUnassigned = owner < 0
+      // Adjacent shards are distinguished by shade and by their letter.
       const shade = count > 1 ? 0.22 + 0.6 * ((owner % 4) / Math.min(count - 1, 3)) : 0.4
-      context.globalAlpha = isLost ? 1 : heat ? 0.07 + 0.93 * heat[at]! : shade
-      context.fillStyle = isLost || moving.has(at) ? alarm : accent
+      context.globalAlpha = isUnassigned ? 1 : heat ? 0.07 + 0.93 * heat[at]! : shade
+      context.fillStyle = isUnassigned || moving.has(at) ? highlight : accent
       const [column, row] = [at % SIDE, Math.floor(at / SIDE)]
       const [left, top] = [edge(column), edge(row)]
       context.fillRect(left, top, edge(column + 1) - left - gap, edge(row + 1) - top - gap)
     }
     context.globalAlpha = 1
     if (!heat) {
-      const spots = spotsOf(owners)
+      const spots = labelRows(owners)
       context.font = `600 ${cell * 7}px ${style.fontFamily}`
       context.textAlign = 'center'
       context.textBaseline = 'middle'
@@ -74,8 +74,8 @@
     context.strokeRect((slot % SIDE) * cell - 1, Math.floor(slot / SIDE) * cell - 1, cell + 1, cell + 1)
   })
 
-  /** The middle row of the longest run of each shard that is long enough for a letter. */
-  function spotsOf(owners: Int16Array): Map<number, number> {
+  /** Returns the row for each shard's letter: the middle of its longest slot range, if that is large enough. */
+  function labelRows(owners: Int16Array): Map<number, number> {
     const runs = new Map<number, [number, number]>()
     let begin = 0
     for (let at = 1; at <= SLOTS; at++) {
@@ -125,7 +125,7 @@
     display: block;
     width: 100%;
     aspect-ratio: 1;
-    /* What the drawing takes its colours from. */
+    /* The canvas code reads its palette from these properties. */
     color: var(--accent);
     background-color: var(--surface);
     outline-color: var(--warn);

@@ -1,4 +1,4 @@
-<!-- A small drawing, which never stands alone for a meaning. -->
+<!-- Decorative icon. Always pair it with a text label. -->
 <script module lang="ts">
   const PATHS = {
     ok: 'M3 8.5l3.2 3L13 4.5',
@@ -18,7 +18,7 @@
     menu: 'M2 4h12M2 8h12M2 12h12',
     close: 'M3.500 3.500l9 9M12.500 3.500l-9 9',
     theme: 'M8 2a6 6 0 100 12zM8 2a6 6 0 010 12',
-    leave: 'M6.500 2.500h-4v11h4M10 5l3 3-3 3M13 8H6',
+    logout: 'M6.500 2.500h-4v11h4M10 5l3 3-3 3M13 8H6',
     copy: 'M5.500 5.500h8v8h-8zM10.500 5.500v-3h-8v8h3',
   }
 

@@ -1,6 +1,6 @@
-<!-- Curves over time. All plots of a page share the time that is pointed at. -->
+<!-- Time-series chart. All charts on a page share one hover position. -->
 <script module lang="ts">
-  const pointed = $state<{ at: number | null }>({ at: null })
+  const hover = $state<{ at: number | null }>({ at: null })
 
   export type Line = { name: string; values: (number | null)[] }
   export type Mark = { at: number; text: string }
@@ -13,14 +13,14 @@
     title: string
     times: number[]
     lines: Line[]
-    shown: (value: number) => string
-    /** Where the axis ends, if not at the highest value. */
+    format: (value: number) => string
+    /** Upper limit of the y axis. Defaults to the highest value, rounded up. */
     top?: number
     /** 1024 for bytes. */
     base?: number
     marks?: Mark[]
   }
-  const { title, times, lines, shown, top, base = 10, marks = [] }: Props = $props()
+  const { title, times, lines, format, top, base = 10, marks = [] }: Props = $props()
 
   const HEIGHT = 128
   let width = $state(400)
@@ -31,7 +31,7 @@
   const x = (at: number) => ((at - first) / Math.max(last - first, 1)) * width
   const y = (value: number) => HEIGHT - (value / ceiling) * (HEIGHT - 6)
 
-  /** The next number that reads easily. */
+  /** Rounds up to a convenient axis limit. */
   function round(value: number): number {
     if (value <= 0) return 1
     const unit = base ** Math.floor(Math.log(value) / Math.log(base) + 1e-9)
@@ -41,22 +41,22 @@
 
   function draw(values: (number | null)[], isArea = false): string {
     let path = ''
-    let begun: number | null = null
+    let segmentStart: number | null = null
     values.forEach((value, at) => {
       if (value === null) {
-        if (isArea && begun !== null) path += `V${HEIGHT}H${x(begun).toFixed(1)}Z`
-        begun = null
+        if (isArea && segmentStart !== null) path += `V${HEIGHT}H${x(segmentStart).toFixed(1)}Z`
+        segmentStart = null
         return
       }
-      path += `${begun === null ? 'M' : 'L'}${x(times[at]!).toFixed(1)} ${y(value).toFixed(1)}`
-      begun ??= times[at]!
+      path += `${segmentStart === null ? 'M' : 'L'}${x(times[at]!).toFixed(1)} ${y(value).toFixed(1)}`
+      segmentStart ??= times[at]!
     })
-    return isArea && begun !== null ? `${path}V${HEIGHT}H${x(begun).toFixed(1)}Z` : path
+    return isArea && segmentStart !== null ? `${path}V${HEIGHT}H${x(segmentStart).toFixed(1)}Z` : path
   }
 
   const place = $derived.by(() => {
-    if (pointed.at === null || !times.length) return null
-    const at = times.findIndex((time) => time >= pointed.at!)
+    if (hover.at === null || !times.length) return null
+    const at = times.findIndex((time) => time >= hover.at!)
     return at < 0 ? null : at
   })
   const value = (line: Line) => (place === null ? line.values.findLast((it) => it !== null) : line.values[place]) ?? null
@@ -74,7 +74,7 @@
 
   function point(event: PointerEvent) {
     const box = (event.currentTarget as Element).getBoundingClientRect()
-    pointed.at = first + ((event.clientX - box.left) / box.width) * (last - first)
+    hover.at = first + ((event.clientX - box.left) / box.width) * (last - first)
   }
 </script>
 
@@ -86,20 +86,20 @@
       {#each lines as line, at (line.name)}
         <li class="line{at}">
           {#if lines.length > 1}<i aria-hidden="true"></i><span class="muted small">{line.name}</span>{/if}
-          <strong>{value(line) === null ? '–' : shown(value(line)!)}</strong>
+          <strong>{value(line) === null ? '–' : format(value(line)!)}</strong>
         </li>
       {/each}
     </ul>
   </figcaption>
   <div class="plot" bind:clientWidth={width}>
-    <span class="most small muted">{shown(ceiling)}</span>
+    <span class="most small muted">{format(ceiling)}</span>
     <svg
       viewBox="0 0 {width} {HEIGHT}"
       height={HEIGHT}
       role="img"
-      aria-label="{title}: at most {shown(highest)}"
+      aria-label="{title}: maximum {format(highest)}"
       onpointermove={point}
-      onpointerleave={() => (pointed.at = null)}
+      onpointerleave={() => (hover.at = null)}
     >
       {#each [0.5, 1] as part (part)}<line class="grid" x2={width} y1={y(ceiling * part)} y2={y(ceiling * part)} />{/each}
       <line class="ground" x2={width} y1={HEIGHT - 0.5} y2={HEIGHT - 0.5} />

@@ -1,4 +1,4 @@
-<!-- A curve so small that it only tells a steady line from a wild one. -->
+<!-- Sparkline without axes. Null values leave gaps. -->
 <script lang="ts">
   const { values }: { values: (number | null)[] } = $props()
 

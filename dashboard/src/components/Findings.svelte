@@ -1,10 +1,10 @@
-<!-- What is wrong, the worst first, and what mends it. -->
+<!-- Diagnostic findings, most severe first, each with its suggested fix. -->
 <script lang="ts">
   import type { Finding } from '../lib/api'
   import Icon from './Icon.svelte'
 
   const { findings }: { findings: Finding[] } = $props()
-  const WORDS = { broken: 'Broken', degraded: 'Degraded', advice: 'Advice' }
+  const LABELS = { broken: 'Broken', degraded: 'Degraded', advice: 'Advice' }
 </script>
 
 <ul>
@@ -13,7 +13,7 @@
       <details>
         <summary>
           <Icon name={finding.severity} />
-          <span class="unseen">{WORDS[finding.severity]}:</span>
+          <span class="sr-only">{LABELS[finding.severity]}:</span>
           <span>{finding.text}</span>
         </summary>
         <p>{finding.explanation}</p>

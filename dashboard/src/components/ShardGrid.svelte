@@ -1,15 +1,15 @@
-<!-- The cluster drawn: a row for each shard, a column for each host where there are several. -->
+<!-- Grid of nodes: one row per shard and, if there are several hosts, one column per host. -->
 <script lang="ts">
   import type { Node, Shard } from '../lib/api'
   import { cluster } from '../lib/cluster.svelte'
-  import { count, counted, letter, short } from '../lib/format'
+  import { count, pluralize, letter, short } from '../lib/format'
   import Icon from './Icon.svelte'
 
   /** More columns than that are too narrow to read. */
   const COLUMNS_MAX = 6
 
-  /** Nodes are not asked at the very same time, so a few entries are none. */
-  const IN_STEP = 50
+  /** Nodes are polled at slightly different times, so a lag of up to this many entries counts as in sync. */
+  const IN_SYNC_LAG_MAX = 50
 
   const { shards, choose }: { shards: Shard[]; choose: (node: Node) => void } = $props()
 
@@ -25,14 +25,14 @@
   const name = (node: Node) => (byHost ? node.address.slice(host(node).length) : node.address)
 
   function state(node: Node): string {
-    if (!node.answers) return 'no answer'
+    if (!node.answers) return 'Unreachable'
     if (node.health !== 'ok') return node.health
-    if (node.role === 'leader') return 'leads'
-    return (node.lag_entries ?? 0) > IN_STEP ? `${count(node.lag_entries!)} entries behind` : 'in step'
+    if (node.role === 'leader') return 'Leader'
+    return (node.lag_entries ?? 0) > IN_SYNC_LAG_MAX ? `Lag: ${count(node.lag_entries!)} entries` : 'In sync'
   }
 </script>
 
-<div class="drawing" style:--columns={columns}>
+<div class="grid" style:--columns={columns}>
   {#if byHost}
     <div class="hosts" aria-hidden="true">
       <span></span>
@@ -45,21 +45,21 @@
     <section aria-label="Shard {letter(place)}">
       <div class="shard">
         <h3>Shard {letter(place)}</h3>
-        <p class="muted small">{counted(shard.slot_count, 'slot')}</p>
-        <p class="muted small">{counted(shard.nodes.find((node) => node.role === 'leader')?.keys ?? 0, 'key')}</p>
+        <p class="muted small">{pluralize(shard.slot_count, 'slot')}</p>
+        <p class="muted small">{pluralize(shard.nodes.find((node) => node.role === 'leader')?.keys ?? 0, 'key')}</p>
       </div>
       {#each cells(shard) as cell, at (at)}
         <div class="cell">
           {#each cell as node (node.id)}
             <button
               class={{
-                leads: node.role === 'leader' && node.answers,
-                lost: !node.answers,
-                unwell: node.answers && node.health !== 'ok',
+                leader: node.role === 'leader' && node.answers,
+                unreachable: !node.answers,
+                unhealthy: node.answers && node.health !== 'ok',
               }}
               onclick={() => choose(node)}
             >
-              <span class="name"><span class="mono">{#if byHost}<span class="unseen">{host(node)}</span>{/if}{name(node)}</span></span>
+              <span class="name"><span class="mono">{#if byHost}<span class="sr-only">{host(node)}</span>{/if}{name(node)}</span></span>
               <span class="facts">
                 <span class="is">
                   {#if !node.answers}<Icon name="broken" size={13} />
@@ -81,7 +81,7 @@
 </div>
 
 <style>
-  .drawing { display: grid; gap: 8px; }
+  .grid { display: grid; gap: 8px; }
   section, .hosts { display: grid; gap: 8px; grid-template-columns: 104px repeat(var(--columns), minmax(0, 1fr)); }
   .hosts { font-size: 12.5px; padding-left: 2px; }
   .shard { align-self: center; }
@@ -99,18 +99,18 @@
   .name { font-weight: 560; overflow-wrap: anywhere; }
   .facts { display: flex; justify-content: space-between; gap: 8px; font-size: 12.5px; }
   .is { display: flex; gap: 5px; align-items: center; }
-  .leads { background: var(--accent-soft); border-color: var(--accent); }
-  .leads .is { color: var(--accent); font-weight: 600; }
-  .lost { border: 1px dashed var(--bad); background: var(--bad-soft); }
-  .lost .is { color: var(--bad); font-weight: 600; }
-  .unwell { border-color: var(--warn); }
-  .unwell .is { color: var(--warn); font-weight: 600; }
+  .leader { background: var(--accent-soft); border-color: var(--accent); }
+  .leader .is { color: var(--accent); font-weight: 600; }
+  .unreachable { border: 1px dashed var(--bad); background: var(--bad-soft); }
+  .unreachable .is { color: var(--bad); font-weight: 600; }
+  .unhealthy { border-color: var(--warn); }
+  .unhealthy .is { color: var(--warn); font-weight: 600; }
 
   @media (max-width: 720px) {
     .hosts { display: none; }
     section { grid-template-columns: minmax(0, 1fr); gap: 6px; padding-bottom: 10px; }
     .shard { display: flex; gap: 10px; align-items: baseline; }
     .cell:empty { display: none; }
-    .name .unseen { position: static; width: auto; height: auto; clip-path: none; }
+    .name .sr-only { position: static; width: auto; height: auto; clip-path: none; }
   }
 </style>

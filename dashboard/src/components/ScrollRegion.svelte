@@ -1,4 +1,4 @@
-<!-- What may be wider than the screen: it scrolls by itself, by keyboard too. -->
+<!-- Keyboard-accessible scroll container for content that may be wider than the screen. -->
 <script lang="ts">
   import type { Snippet } from 'svelte'
 
@@ -9,6 +9,6 @@
 <div role="region" aria-label={label} tabindex="0">{@render children()}</div>
 
 <style>
-  /* What stands absolutely in here scrolls with it, and does not widen the page. */
+  /* Contains absolutely positioned children, so that they scroll too and do not widen the page. */
   div { position: relative; overflow-x: auto; }
 </style>

@@ -1,4 +1,4 @@
-<!-- A dialog that is open for as long as it is there. -->
+<!-- Modal dialog that is open while it is mounted. -->
 <script lang="ts">
   import type { Snippet } from 'svelte'
   import Icon from './Icon.svelte'
@@ -15,7 +15,7 @@
   <div class="inside">
     <div class="row between">
       <h2 {id}>{title}</h2>
-      <button class="plain" onclick={close}><Icon name="close" /><span class="unseen">Close</span></button>
+      <button class="plain" onclick={close}><Icon name="close" /><span class="sr-only">Close</span></button>
     </div>
     {@render children()}
   </div>

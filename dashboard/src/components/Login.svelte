@@ -1,38 +1,38 @@
-<!-- Asks for a user of the cluster. -->
+<!-- Login form for an ACL user. -->
 <script lang="ts">
-  import { Trouble } from '../lib/api'
+  import { ApiError } from '../lib/api'
   import { cluster } from '../lib/cluster.svelte'
 
-  let [user, password, trouble] = $state(['', '', ''])
+  let [user, password, errorMessage] = $state(['', '', ''])
   let isBusy = $state(false)
 
-  async function enter(event: SubmitEvent) {
+  async function submit(event: SubmitEvent) {
     event.preventDefault()
     isBusy = true
-    trouble = ''
+    errorMessage = ''
     try {
-      await cluster.enter(user, password)
-    } catch (error) {
-      const isWrong = error instanceof Trouble && error.kind === 'session'
-      trouble = isWrong ? 'The cluster knows no such user and password.' : (error as Error).message
+      await cluster.login(user, password)
+    } catch (cause) {
+      const isAuthError = cause instanceof ApiError && cause.kind === 'session'
+      errorMessage = isAuthError ? 'Invalid user name or password.' : (cause as Error).message
     }
     isBusy = false
   }
 </script>
 
 <main>
-  <form class="card" onsubmit={enter}>
+  <form class="card" onsubmit={submit}>
     <h1>
       <svg viewBox="0 0 16 16" width="24" height="24" aria-hidden="true"><path d="M8 1l6 3.500v7L8 15l-6-3.500v-7z" /></svg>
       Quoris
     </h1>
-    {#if cluster.farewell}<p role="status">{cluster.farewell}</p>{/if}
+    {#if cluster.loginNotice}<p role="status">{cluster.loginNotice}</p>{/if}
     <label>User <input bind:value={user} autocomplete="username" placeholder="default" /></label>
     <!-- svelte-ignore a11y_autofocus -->
     <label>Password <input type="password" bind:value={password} autocomplete="current-password" autofocus /></label>
-    {#if trouble}<p class="bad" role="alert">{trouble}</p>{/if}
+    {#if errorMessage}<p class="bad" role="alert">{errorMessage}</p>{/if}
     <button class="primary" disabled={isBusy}>Log in</button>
-    <p class="muted small">Users are those of the cluster. What one may do here is what one may do as a client.</p>
+    <p class="muted small">Log in as an ACL user of the cluster. The dashboard has the permissions of that user.</p>
   </form>
 </main>
 

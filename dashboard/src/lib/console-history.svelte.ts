@@ -1,0 +1,3 @@
+// Console history. Survives navigation, but not a reload.
+
+export const consoleHistory = $state<{ lines: { line: string; answer: string; node: string }[] }>({ lines: [] })
