@@ -1,14 +1,14 @@
-# A Quoris node and cluster-cli, on nothing. Run deploy/rootfs.sh first: it
-# builds both and lays out everything that is copied here.
+# Minimal image with quoris-node and cluster-cli. Run deploy/rootfs.sh first to
+# build both and prepare the files that are copied here.
 FROM scratch
 COPY rootfs/system/ /
-# A volume mounted at /data takes over this owner when it is first made.
+# A new volume mounted at /data inherits this owner.
 COPY --chown=10001:10001 rootfs/owned/ /
 USER 10001:10001
 ENV PATH=/bin
 WORKDIR /data
 VOLUME /data
-# With `--nodes N`, as many ports behind each of these.
+# Client and cluster bus ports. With `--nodes N`, each is the first of N consecutive ports.
 EXPOSE 6379 16379
 HEALTHCHECK --interval=2s --timeout=4s --start-period=10s --retries=5 \
     CMD ["/bin/cluster-cli", "ping", "127.0.0.1:6379"]

@@ -1,11 +1,11 @@
 #!/usr/bin/env bash
-# Checks the alert rules and the Helm chart, and that deploy/kubernetes.yaml is what the chart gives.
+# Checks the alert rules and the Helm chart, and that deploy/kubernetes.yaml matches the rendered chart.
 #
-#   deploy/check.sh             says what is skipped for want of promtool or helm
-#   deploy/check.sh --write     brings deploy/kubernetes.yaml up to date
+#   deploy/check.sh             runs the checks; reports those skipped because promtool or helm is missing
+#   deploy/check.sh --write     regenerates deploy/kubernetes.yaml
 #
-# As root on Debian it fetches promtool, and by micromamba helm. Where kubectl has an API server to ask, as in
-# deploy/test-chart.sh, that looks at the manifests too.
+# Downloads promtool (as root on Debian) and helm (with micromamba) if needed. If kubectl can reach an API server, as
+# in deploy/test-chart.sh, the manifests are also validated with a server-side dry run.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
@@ -20,22 +20,22 @@ manifests() {
 #       --from-file=cluster-secret=<(openssl rand -hex 32)
 #   kubectl apply -f deploy/kubernetes.yaml
 #
-# Made from the chart in deploy/helm/quoris by deploy/check.sh --write. For another namespace than `default`,
-# change that word in the names of the nodes. To take nodes away, run `cluster-cli remove-shard` first.
+# Generated from deploy/helm/quoris by deploy/check.sh --write. For a namespace other than `default`, replace
+# that word in the node names. Before scaling in, run `cluster-cli remove-shard`.
 END
     render --set auth.existingSecret=quoris
 }
 
-# Links to the files of deploy/monitoring are no news.
+# Suppresses helm's warnings about the symbolic links to deploy/monitoring.
 render() {
     helm template quoris "$chart" --namespace default "$@" 2> >(grep -v 'symbolic link' >&2)
 }
 
-refuses() {
-    local words=$1
+expect_rejected() {
+    local expected=$1
     shift
-    if said=$(helm template quoris "$chart" "$@" 2>&1) || ! grep -q "$words" <<<"$said"; then
-        echo "deploy: the chart does not refuse $* with \"$words\": $said" >&2
+    if output=$(helm template quoris "$chart" "$@" 2>&1) || ! grep -q "$expected" <<<"$output"; then
+        echo "deploy: the chart does not reject $* with \"$expected\": $output" >&2
         exit 1
     fi
 }
@@ -43,14 +43,14 @@ refuses() {
 promtool=$(command -v promtool || echo target/promtool/usr/bin/promtool)
 if [ ! -x "$promtool" ] && [ "$(id -u)" = 0 ] && command -v apt-get >/dev/null; then
     mkdir -p target/promtool
-    # The package would start a server.
+    # Extract the package instead of installing it, which would start a Prometheus server.
     (cd target/promtool && apt-get download -qq prometheus && dpkg -x prometheus_*.deb . && rm prometheus_*.deb) || true
 fi
 if [ -x "$promtool" ]; then
     "$promtool" check rules deploy/monitoring/alerts.yaml
     "$promtool" test rules deploy/monitoring/alerts.test.yaml
 else
-    echo "deploy: the alert rules are not checked, there is no promtool"
+    echo "deploy: alert rules not checked, promtool is not installed"
 fi
 
 if ! command -v helm >/dev/null && [ ! -x target/helm/bin/helm ] && command -v micromamba >/dev/null; then
@@ -59,16 +59,16 @@ if ! command -v helm >/dev/null && [ ! -x target/helm/bin/helm ] && command -v m
 fi
 PATH="$PATH:$PWD/target/helm/bin"
 if ! command -v helm >/dev/null; then
-    echo "deploy: the chart is not checked, there is no helm"
+    echo "deploy: chart not checked, helm is not installed"
     exit
 fi
 if [ "${1:-}" = --write ]; then
     manifests >"$plain"
 fi
 helm lint --strict --quiet "$chart" 2>/dev/null
-refuses "multiple of copies" --set pods=4
-refuses "at '/copies'" --set copies=2
-refuses "'podz' not allowed" --set podz=3
+expect_rejected "multiple of copies" --set pods=4
+expect_rejected "at '/copies'" --set copies=2
+expect_rejected "'podz' not allowed" --set podz=3
 # Secure defaults: a NetworkPolicy, no password in arguments, no admin password for Prometheus.
 monitored=$(render --set monitoring.enabled=true)
 monitor=$(render --set monitoring.enabled=true --show-only templates/monitoring.yaml)
@@ -78,15 +78,15 @@ if ! grep -q '^kind: NetworkPolicy' <<<"$monitored" || grep -q -- --requirepass 
     echo "deploy: the chart's defaults are not secure" >&2
     exit 1
 fi
-# Releases of helm differ in empty lines.
+# Ignore blank lines, which differ between helm versions.
 if ! diff -uB "$plain" <(manifests); then
-    echo "deploy: $plain is not what the chart gives: run deploy/check.sh --write" >&2
+    echo "deploy: $plain is out of date: run deploy/check.sh --write" >&2
     exit 1
 fi
 if command -v kubectl >/dev/null && kubectl --request-timeout 5s get namespaces >/dev/null 2>&1; then
     for values in "" "nodes=4,copies=1,pods=1" "pods=10,copies=5,storage.className=fast,service.type=LoadBalancer"; do
         render --set "$values" | kubectl apply --dry-run=server --validate=strict -f - >/dev/null
     done
-    echo "deploy: an API server takes the manifests"
+    echo "deploy: the API server accepts the manifests"
 fi
-echo "deploy: the chart is in order"
+echo "deploy: chart checks passed"

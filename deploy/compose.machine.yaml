@@ -1,4 +1,4 @@
-# One of three real machines. On each of them, with its own address and the same password:
+# One host of a three-host cluster. Run this on each host, with its own address and the same password:
 #
 #   export QUORIS_ADDRESS=10.0.0.1 QUORIS_PASSWORD=…
 #   docker-compose -f deploy/compose.machine.yaml up -d --build
@@ -8,7 +8,7 @@
 #   docker-compose -f deploy/compose.machine.yaml exec nodes \
 #       cluster-cli create 10.0.0.1:6379 10.0.0.2:6379 10.0.0.3:6379
 #
-# There are as many shards as each machine has nodes: QUORIS_NODES, one for each core.
+# QUORIS_NODES sets the nodes per host, and so the number of shards. Use one node per core.
 
 version: "2.4"
 
@@ -17,7 +17,7 @@ services:
     image: quoris:latest
     build: .
     restart: unless-stopped
-    # Clients are redirected to the machine's own address, and nothing has to be translated.
+    # Redirects contain the host's own address, so no address translation is needed.
     network_mode: host
     command: [--dir, /data]
     environment:
@@ -25,11 +25,11 @@ services:
       QUORIS_CONF_NODES: ${QUORIS_NODES:-3}
       QUORIS_CONF_CLUSTER_REQUIRE_JOIN: "yes"
       QUORIS_CONF_ADMIN_PORT: 7100
-      QUORIS_CONF_REQUIREPASS: ${QUORIS_PASSWORD:?what clients have to say}
+      QUORIS_CONF_REQUIREPASS: ${QUORIS_PASSWORD:?the password for clients}
       QUORIS_PASSWORD: ${QUORIS_PASSWORD}
     healthcheck:
       test: [CMD, /bin/cluster-cli, ping, "${QUORIS_ADDRESS}:6379"]
-    # Each node hands its leadership over before it stops.
+    # Allows time for each node to transfer leadership before it stops.
     stop_grace_period: 20s
     volumes:
       - data:/data

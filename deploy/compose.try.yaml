@@ -1,4 +1,4 @@
-# One node to try things on, which only this machine can reach. Its data goes with its container.
+# A single node for evaluation, reachable only from this host. Its data is not kept in a named volume.
 #
 #   export QUORIS_PASSWORD=$(openssl rand -hex 24)
 #   deploy/rootfs.sh

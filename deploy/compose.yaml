@@ -1,14 +1,13 @@
-# On one machine: three containers with three nodes each, which form three shards by themselves.
+# A three-shard cluster on one host: three containers with three nodes each.
 #
 #   export QUORIS_PASSWORD=$(openssl rand -hex 24)
 #   deploy/rootfs.sh
 #   docker-compose -f deploy/compose.yaml up -d --build
 #   REDISCLI_AUTH=$QUORIS_PASSWORD redis-cli -c -h 172.30.77.11 set greeting hello
 #
-# The addresses are fixed, so that clients on this machine as well as in the
-# network can follow a redirection. QUORIS_NET chooses another network, by the
-# first three numbers of its addresses. `create` runs on every start and does
-# nothing once the cluster is formed.
+# The addresses are fixed so that clients on the host and in the container network
+# can follow redirects. QUORIS_NET overrides the first three octets of the subnet.
+# `create` runs on every start and does nothing if the cluster already exists.
 
 version: "2.4"
 
@@ -20,7 +19,7 @@ x-node: &node
     QUORIS_CONF_REQUIREPASS: ${QUORIS_PASSWORD:?the password for clients}
     # For the health check.
     QUORIS_PASSWORD: ${QUORIS_PASSWORD}
-  # Each node hands its leadership over before it stops.
+  # Allows time for each node to transfer leadership before it stops.
   stop_grace_period: 20s
 
 services:

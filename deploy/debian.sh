@@ -1,11 +1,11 @@
 #!/usr/bin/env bash
-# Builds a Debian package with the node, cluster-cli, their manual pages and completions, the unit for systemd
+# Builds a Debian package with quoris-node, cluster-cli, man pages, shell completions, the systemd unit
 # and /etc/quoris/quoris.conf.
 #
-#   deploy/debian.sh [PROFILE]     a cargo profile, `release` unless told otherwise
+#   deploy/debian.sh [PROFILE]     cargo profile (default: release)
 #   apt install ./target/quoris_VERSION_ARCHITECTURE.deb
 #
-# QUORIS_BIN_DIR names a directory with programs that are built already.
+# Set QUORIS_BIN_DIR to use prebuilt binaries.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
@@ -21,7 +21,7 @@ work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 root=$work/root
 cli=$built/cluster-cli
-# "quoris-node 0.1.0 (compatible with Redis …)"
+# The version is the second word of the output.
 version=$("$built/quoris-node" --version | cut -d ' ' -f 2)
 architecture=$(dpkg --print-architecture)
 
@@ -29,8 +29,10 @@ install -D -m 755 -s -t "$root/usr/bin" "$built/quoris-node" "$cli"
 install -D -m 640 deploy/quoris.conf "$root/etc/quoris/quoris.conf"
 install -D -m 644 LICENSE "$root/usr/share/doc/quoris/copyright"
 install -D -m 644 CHANGELOG.md "$root/usr/share/doc/quoris/changelog"
-install -D -m 644 -t "$root/usr/share/doc/quoris" docs/*.md
-# What the unit's first lines tell to do is done here.
+for page in docs/*.md docs/{getting-started,concepts,operations,reference}/*.md; do
+    install -D -m 644 "$page" "$root/usr/share/doc/quoris/${page#docs/}"
+done
+# Drop the unit's header comment, which describes manual installation.
 mkdir -p "$root/lib/systemd/system"
 sed -e '1,/^$/d' -e 's|/usr/local/bin|/usr/bin|' deploy/quoris.service >"$root/lib/systemd/system/quoris.service"
 
@@ -68,8 +70,8 @@ Depends: $depends, passwd
 Section: database
 Priority: optional
 Description: Redis-compatible cluster that loses no acknowledged write
- A sharded data-structure server for unmodified Redis clients. Each shard agrees
- on its writes by Raft, so that a dead leader is replaced in under a second.
+ A sharded data-structure server for unmodified Redis clients. Each shard
+ replicates its writes with Raft and fails over in under a second.
  .
  The service refuses clients from other machines until a password is set.
 END

@@ -1,38 +1,38 @@
 #!/usr/bin/env bash
-# Runs a command beside a container engine, and exits as it does.
+# Runs a command with a Docker daemon available and returns its exit status.
 #
 #   deploy/engine.sh docker-compose -f deploy/compose.yaml up --build
 #
-# Takes the engine that answers. Otherwise root gets one for this command alone (Debian: apt-get install docker.io
-# docker-compose), which leaves nothing behind: see deploy/apart.sh.
+# Uses the running daemon if there is one. Otherwise, as root, starts a temporary one in deploy/sandbox.sh
+# (Debian: apt-get install docker.io docker-compose).
 #
-# Exits with 77 where no engine can run, which test harnesses read as "skipped".
+# Exits with 77 ("skipped") if no daemon can run.
 set -euo pipefail
 
 skip() {
-    echo "container engine: none, $1" >&2
+    echo "container engine unavailable: $1" >&2
     exit 77
 }
 
-if [ -z "${APART:-}" ]; then
-    command -v docker >/dev/null || skip "there is no docker command"
+if [ -z "${SANDBOX:-}" ]; then
+    command -v docker >/dev/null || skip "docker is not installed"
     if docker info >/dev/null 2>&1; then
         exec "$@"
     fi
-    command -v dockerd >/dev/null || skip "none answers and dockerd is not installed"
-    [ "$(id -u)" = 0 ] || skip "none answers and starting one takes root"
-    exec "$(dirname "$0")/apart.sh" "$0" "$@"
+    command -v dockerd >/dev/null || skip "no daemon is running and dockerd is not installed"
+    [ "$(id -u)" = 0 ] || skip "no daemon is running and starting one requires root"
+    exec "$(dirname "$0")/sandbox.sh" "$0" "$@"
 fi
 
-# Where dockerd writes beside its own directories.
+# dockerd also writes to /etc/docker.
 mount -t tmpfs tmpfs /etc/docker
-export DOCKER_HOST="unix://$APART/socket"
-dockerd --host "$DOCKER_HOST" --data-root "$APART/data" --exec-root "$APART/exec" --pidfile "$APART/pid" \
-    --cgroup-parent "$APART_GROUP" >"$APART/log" 2>&1 &
+export DOCKER_HOST="unix://$SANDBOX/socket"
+dockerd --host "$DOCKER_HOST" --data-root "$SANDBOX/data" --exec-root "$SANDBOX/exec" --pidfile "$SANDBOX/pid" \
+    --cgroup-parent "$SANDBOX_CGROUP" >"$SANDBOX/log" 2>&1 &
 for _ in $(seq 240); do
     docker info >/dev/null 2>&1 && break
-    kill -0 $! 2>/dev/null || skip "dockerd does not run here: $(tail -n 1 "$APART/log")"
+    kill -0 $! 2>/dev/null || skip "dockerd failed to start: $(tail -n 1 "$SANDBOX/log")"
     sleep 0.25
 done
-docker info >/dev/null 2>&1 || skip "dockerd does not answer: $(tail -n 1 "$APART/log")"
+docker info >/dev/null 2>&1 || skip "dockerd is not responding: $(tail -n 1 "$SANDBOX/log")"
 "$@"

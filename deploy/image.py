@@ -1,9 +1,9 @@
 #!/usr/bin/env python3
-"""Writes a container image to the standard output, as `docker save` would: for engines without a builder.
+"""Writes a container image to stdout in `docker save` format, for runtimes that cannot build images.
 
     deploy/image.py NAME:TAG DIRECTORY PROGRAM
 
-What is in DIRECTORY/system belongs to root, and what is in DIRECTORY/owned to the user 10001: see rootfs.sh.
+Files in DIRECTORY/system are owned by root, and files in DIRECTORY/owned by user 10001. See rootfs.sh.
 """
 
 import hashlib

@@ -4,8 +4,8 @@
 #       --from-file=cluster-secret=<(openssl rand -hex 32)
 #   kubectl apply -f deploy/kubernetes.yaml
 #
-# Made from the chart in deploy/helm/quoris by deploy/check.sh --write. For another namespace than `default`,
-# change that word in the names of the nodes. To take nodes away, run `cluster-cli remove-shard` first.
+# Generated from deploy/helm/quoris by deploy/check.sh --write. For a namespace other than `default`, replace
+# that word in the node names. Before scaling in, run `cluster-cli remove-shard`.
 ---
 # Source: quoris/templates/networkpolicy.yaml
 apiVersion: networking.k8s.io/v1
@@ -24,7 +24,7 @@ spec:
       app.kubernetes.io/instance: quoris
   policyTypes: [Ingress]
   ingress:
-    # The bus: only the nodes of this release.
+    # Cluster bus: only the nodes of this release.
     - from:
         - podSelector:
             matchLabels:
@@ -64,7 +64,7 @@ metadata:
     app.kubernetes.io/version: "0.1.0"
     app.kubernetes.io/managed-by: Helm
 spec:
-  # Of a shard of three, one node may be away.
+  # A shard with three replicas tolerates one unavailable node.
   maxUnavailable: 1
   selector:
     matchLabels:
@@ -227,9 +227,9 @@ metadata:
 spec:
   replicas: 3
   serviceName: quoris-pods
-  # A cluster that was stopped needs most of its pods before the first is ready. Updates still go one by one.
+  # After a full stop, no pod is ready until a quorum runs. Updates still roll one pod at a time.
   podManagementPolicy: Parallel
-  # Data is worth more than disk.
+  # Never delete volumes automatically.
   persistentVolumeClaimRetentionPolicy:
     whenDeleted: Retain
     whenScaled: Retain
@@ -249,7 +249,7 @@ spec:
     spec:
       automountServiceAccountToken: false
       enableServiceLinks: false
-      # Each node hands its leadership over before it stops.
+      # Allows time for each node to transfer leadership before it stops.
       terminationGracePeriodSeconds: 60
       
       securityContext:
@@ -281,7 +281,7 @@ spec:
           imagePullPolicy: IfNotPresent
           args:
             - /etc/quoris/quoris.conf
-            # The name stays when the pod comes back under another address.
+            # The pod's DNS name is stable when its IP address changes.
             - --cluster-announce-ip
             - $(POD_NAME).quoris-pods.default.svc.cluster.local
             - --cluster-zone
@@ -304,7 +304,7 @@ spec:
               containerPort: 16379
             - name: admin
               containerPort: 9121
-          # A node that reads its data is alive but not ready.
+          # A node that is loading its data is live but not ready.
           livenessProbe:
             httpGet:
               path: /healthz

@@ -1,12 +1,11 @@
 #!/usr/bin/env bash
-# Lays out deploy/rootfs, the whole file system of the container image: in
-# `system` the two programs and the shared libraries that they name, in `owned`
-# what belongs to the node's user. The image is built from scratch, so no base
-# image has to be fetched from anywhere.
+# Prepares deploy/rootfs, the file system of the container image. `system` holds
+# both binaries and their shared libraries; `owned` holds the directories of the
+# service user. The image is built from scratch and needs no base image.
 #
-#   deploy/rootfs.sh [PROFILE]     a cargo profile, `quick` unless told otherwise
+#   deploy/rootfs.sh [PROFILE]     cargo profile (default: quick)
 #
-# QUORIS_BIN_DIR names a directory with programs that are built already.
+# Set QUORIS_BIN_DIR to use prebuilt binaries.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
@@ -23,8 +22,8 @@ rm -rf deploy/rootfs
 mkdir -p "$root/bin" "$root/etc" "$root/tmp" deploy/rootfs/owned/data
 install -m 755 -s "$built/quoris-node" "$built/cluster-cli" "$root/bin/"
 
-# What the loader would load, and the loader itself, at the paths that the
-# programs name. glibc finds DNS by itself; nothing else is opened at run time.
+# Copy the dynamic loader and the shared libraries to their original paths.
+# glibc has DNS resolution built in, and nothing else is loaded at run time.
 ldd "$root/bin/quoris-node" "$root/bin/cluster-cli" |
     grep -o '/[^ ]*\.so[^ ]*' | sort -u |
     while read -r library; do install -D -m 755 "$library" "$root$library"; done

@@ -1,12 +1,12 @@
 #!/usr/bin/env bash
-# Installs the Helm chart in a Kubernetes of its own. While a client writes, a pod is deleted, another loses its
-# volume, and the cluster grows to two shards and shrinks again. Then everything that was acknowledged is there, and
-# Prometheus can answer whatever the dashboard for Grafana asks it.
+# Tests the Helm chart in a temporary Kubernetes cluster. While a client writes, the test deletes a pod, deletes a
+# volume, scales out to two shards and scales in again. It then checks that no acknowledged write was lost and that
+# Prometheus has data for the Grafana dashboard.
 #
-#   deploy/test-chart.sh [PROFILE]     a cargo profile for the image, `quick` unless told otherwise
+#   deploy/test-chart.sh [PROFILE]     cargo profile for the image (default: quick)
 #
-# QUORIS_BIN_DIR names a directory with programs that are built already. Exits with 77 where no Kubernetes can run
-# (see deploy/kubernetes.sh), which test harnesses read as "skipped".
+# Set QUORIS_BIN_DIR to use prebuilt binaries. Exits with 77 ("skipped") if Kubernetes cannot run here
+# (see deploy/kubernetes.sh).
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
@@ -16,9 +16,9 @@ if [ "${1:-}" != --in-kubernetes ]; then
     exec deploy/kubernetes.sh "$0" --in-kubernetes
 fi
 
-complaints=$APART/complaints
+error_log=$SANDBOX/error_log
 
-say() {
+log() {
     echo "chart test: $SECONDS s, $*"
 }
 
@@ -28,110 +28,110 @@ fail() {
         kubectl get pods --output wide
         kubectl get events --sort-by .lastTimestamp | tail
         kubectl logs deployment/quoris-operator --tail 10
-        cat "$complaints"
+        cat "$error_log"
     } >&2 || true
     exit 1
 }
 
-# Pods ask for little, since all share this machine.
+# Resource requests are small because all pods share this host.
 chart() {
-    helm "$1" quoris deploy/helm/quoris --set cpu=0.1,memory=256 "${@:2}" >/dev/null 2>"$complaints" ||
+    helm "$1" quoris deploy/helm/quoris --set cpu=0.1,memory=256 "${@:2}" >/dev/null 2>"$error_log" ||
         fail "helm $*"
 }
 
-cli() { # on a pod that stays
+cli() { # runs in a pod that the test never deletes
     kubectl exec quoris-1 --container node -- cluster-cli "$@" 127.0.0.1:6379
 }
 
-wait_until_ok() { # what the cluster has to say of itself, and what it means if it does not
+wait_until_ok() { # EXPECTED_SUMMARY FAILURE_MESSAGE
     for _ in $(seq 300); do
-        said=$(cli check 2>/dev/null) && grep -q "^ok: $1" <<<"$said" && return
+        output=$(cli check 2>/dev/null) && grep -q "^ok: $1" <<<"$output" && return
         sleep 0.5
     done
     fail "$2: $(cli check 2>&1)"
 }
 
-counted() {
+read_counter() {
     timeout 2 redis-cli -c -h "$service" -a "$password" --no-auth-warning get py:counter:0 2>/dev/null || true
 }
 
-client_goes_on() {
+expect_progress() {
     local before now
-    before=$(counted)
+    before=$(read_counter)
     for _ in $(seq 600); do
-        now=$(counted)
+        now=$(read_counter)
         [[ $before =~ ^[0-9]+$ ]] || before=$now
         [[ $now =~ ^[0-9]+$ ]] && [ "$now" -gt "$before" ] && return
         sleep 0.1
     done
-    fail "the client does not go on"
+    fail "the client makes no progress"
 }
 
 SECONDS=0
 deploy/check.sh
 chart install
-wait_until_ok "1 shard on 3 nodes" "the cluster did not form itself"
-say "the cluster serves"
+wait_until_ok "1 shard on 3 nodes" "the cluster was not created"
+log "the cluster is up"
 
 service=quoris.default.svc.cluster.local
 password=$(kubectl get secret quoris --output 'jsonpath={.data.password}' | base64 --decode)
 metrics_password=$(kubectl get secret quoris --output 'jsonpath={.data.metrics-password}' | base64 --decode)
-# The Service has endpoints only after the first readiness probe that follows formation.
+# The Service has endpoints only after the first readiness probe that follows cluster creation.
 for _ in $(seq 120); do
     reply=$(REDISCLI_AUTH=$metrics_password redis-cli -h "$service" --user metrics get key 2>&1) && break
     sleep 0.5
 done
 grep -q NOPERM <<<"$reply" || fail "the metrics user is not restricted: $reply"
 coproc client {
-    target/python/bin/python tests/clients/redis_py.py cluster "$service" 6379 "$password" 2>"$complaints"
+    target/python/bin/python tests/clients/redis_py.py cluster "$service" 6379 "$password" 2>"$error_log"
 }
-exec {told}<&"${client[0]}" {tell}>&"${client[1]}"
-read -r line <&"$told" && [ "$line" = ready ] || fail "the client did not begin"
+exec {from_client}<&"${client[0]}" {to_client}>&"${client[1]}"
+read -r line <&"$from_client" && [ "$line" = ready ] || fail "the client did not start"
 
 prometheus=target/promtool/usr/bin/prometheus
 if [ -x "$prometheus" ]; then
-    cat >"$APART/prometheus.yaml" <<END
+    cat >"$SANDBOX/prometheus.yaml" <<END
 global: {scrape_interval: 2s}
 scrape_configs:
   - job_name: quoris
     basic_auth: {username: metrics, password: "$metrics_password"}
     dns_sd_configs: [{names: [quoris-pods.default.svc.cluster.local], type: A, port: 9121, refresh_interval: 2s}]
 END
-    "$prometheus" --config.file "$APART/prometheus.yaml" --storage.tsdb.path "$APART/prometheus" \
-        --web.listen-address 127.0.0.1:9090 >"$APART/prometheus.log" 2>&1 &
+    "$prometheus" --config.file "$SANDBOX/prometheus.yaml" --storage.tsdb.path "$SANDBOX/prometheus" \
+        --web.listen-address 127.0.0.1:9090 >"$SANDBOX/prometheus.log" 2>&1 &
 fi
 
-say "deleting a pod"
+log "deleting a pod"
 kubectl delete pod quoris-0 >/dev/null
-client_goes_on
-wait_until_ok "1 shard on 3 nodes" "the pod did not find back"
+expect_progress
+wait_until_ok "1 shard on 3 nodes" "the pod did not rejoin"
 
-say "deleting a pod with its volume"
+log "deleting a pod with its volume"
 kubectl delete persistentvolumeclaim data-quoris-2 --wait=false >/dev/null
 kubectl delete pod quoris-2 >/dev/null
-client_goes_on
+expect_progress
 # The old volume is kept, and the new one is empty.
-kubectl wait --for=condition=Ready pod/quoris-2 --timeout 120s >/dev/null || fail "the pod got no other volume"
-wait_until_ok "1 shard on 3 nodes" "the empty node was not taken in"
+kubectl wait --for=condition=Ready pod/quoris-2 --timeout 120s >/dev/null || fail "the pod did not get a new volume"
+wait_until_ok "1 shard on 3 nodes" "the empty node did not join"
 
-say "growing to six pods"
+log "scaling out to six pods"
 chart upgrade --set pods=6
 wait_until_ok "2 shards on 6 nodes" "there is no second shard"
-client_goes_on
+expect_progress
 
-say "shrinking to three pods"
+log "scaling in to three pods"
 chart upgrade --set pods=3 --timeout 3m
-wait_until_ok "1 shard on 3 nodes" "the second shard did not go"
-client_goes_on
+wait_until_ok "1 shard on 3 nodes" "the second shard was not removed"
+expect_progress
 
 if [ -x "$prometheus" ]; then
-    # Nothing is archived, and no client comes by TLS.
-    deploy/monitoring/ask.py http://127.0.0.1:9090 quoris quoris_archive quoris_certificate ||
-        fail "the dashboard would have gaps"
+    # This deployment uses neither archiving nor client TLS.
+    deploy/monitoring/check-dashboard.py http://127.0.0.1:9090 quoris quoris_archive quoris_certificate ||
+        fail "some dashboard queries return no data"
 else
-    say "the dashboard is not looked at, there is no Prometheus"
+    log "dashboard not checked, Prometheus is not installed"
 fi
 
-echo enough >&"$tell"
-read -r line <&"$told" || fail "the client lost something"
-say "ok, $line"
+echo enough >&"$to_client"
+read -r line <&"$from_client" || fail "the client's final check failed"
+log "ok, $line"

@@ -1,15 +1,14 @@
 #!/usr/bin/env bash
-# Upgrades a cluster of three nodes one by one from the newest tag to the working tree while a client writes, which must
-# see no error, and has the replicas compare their states afterwards.
+# Tests a rolling upgrade of three nodes from the latest tag to the working tree. A client writes throughout and must
+# see no error. Afterwards, all replicas must have the same digest.
 #
-#   deploy/test-upgrade.sh [OLD [NEW]]     directories with programs that are built already, instead of the tag's and
-#                                          those of this tree
+#   deploy/test-upgrade.sh [OLD [NEW]]     directories with prebuilt binaries to use instead
 #
-# Exits with 77 where there is no tag to begin with.
+# Exits with 77 ("skipped") if the repository has no tag.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
-build() { # the tree, and where its programs go
+build() { # SOURCE_DIR TARGET_DIR
     cargo build --manifest-path "$1/Cargo.toml" --target-dir "$2" --profile quick --locked -p quoris-server \
         -p quoris-cluster-cli
 }
@@ -49,10 +48,10 @@ until_true() {
         if "$@" >/dev/null 2>&1; then return; fi
         sleep 0.1
     done
-    fail "waited in vain for: $*"
+    fail "timed out waiting for: $*"
 }
 
-start() { # the programs, and the port
+start() { # BIN_DIR PORT
     mkdir -p "$dir/$2"
     "$1/quoris-node" --port "$2" --cluster-port $(($2 + 10000)) --bind 127.0.0.1 --dir "$dir/$2" >>"$dir/$2.log" 2>&1 &
     nodes[$2]=$!
@@ -82,11 +81,11 @@ target/python/bin/python - "$@" >"$dir/client.log" 2>&1 <<'PYTHON' &
 import signal, sys
 from redis.cluster import ClusterNode, RedisCluster
 
-enough = []
-signal.signal(signal.SIGTERM, lambda *_: enough.append(True))
+stop = []
+signal.signal(signal.SIGTERM, lambda *_: stop.append(True))
 client = RedisCluster(startup_nodes=[ClusterNode("127.0.0.1", int(port)) for port in sys.argv[1:]])
 rounds = 0
-while not enough:
+while not stop:
     rounds += 1
     assert client.incr("counter") == rounds
     client.sadd("drawn", rounds, -rounds)
@@ -101,7 +100,7 @@ for port; do
     kill "${nodes[$port]}"
     wait "${nodes[$port]}" || true
     start "$new" "$port"
-    # The new tool may need commands that the remaining old nodes lack.
+    # The new cluster-cli may need commands that the remaining old nodes lack.
     until_true "$old/cluster-cli" check "127.0.0.1:$port"
     has_grown() { [ "$(redis-cli -c -p "$port" get counter)" -gt "${before:-0}" ]; }
     until_true has_grown
@@ -112,12 +111,12 @@ until_true "$new/cluster-cli" check "127.0.0.1:$1"
 kill "$client"
 wait "$client" || fail "$(cat "$dir/client.log")"
 client=
-# A leader that is new does not always heed the first question, and each begins the comparison anew.
-asked=-3
+# A new leader may ignore the first CLUSTER VERIFY, and each one restarts the comparison, so retry every 3 s.
+last_verify=-3
 are_equal() {
     if redis-cli -p "$1" cluster info | grep -q cluster_nodes_equal:3; then return; fi
-    if [ "$SECONDS" -ge $((asked + 3)) ]; then
-        asked=$SECONDS
+    if [ "$SECONDS" -ge $((last_verify + 3)) ]; then
+        last_verify=$SECONDS
         redis-cli -p "$1" cluster verify
     fi
     return 1

@@ -1,12 +1,12 @@
 #!/usr/bin/env bash
-# Brings the compose file's cluster up in containers. While a client writes, a machine is killed, another loses its
-# network, each container is made anew, and all are restarted at once. Then everything that was acknowledged is there.
-# The files for real machines and for a quick try are brought up after it.
+# Tests the Compose files. While a client writes to the cluster of compose.yaml, the test kills a container,
+# partitions one, recreates each in turn and restarts all at once. It then checks that no acknowledged write was lost.
+# Finally it starts compose.machine.yaml, compose.try.yaml and the plain image.
 #
-#   deploy/test.sh [PROFILE]       a cargo profile for the image, `quick` unless told otherwise
+#   deploy/test.sh [PROFILE]       cargo profile for the image (default: quick)
 #
-# QUORIS_BIN_DIR names a directory with programs that are built already. Exits with 77 where no container engine can
-# run (see deploy/engine.sh), which test harnesses read as "skipped".
+# Set QUORIS_BIN_DIR to use prebuilt binaries. Exits with 77 ("skipped") if Docker cannot run here
+# (see deploy/engine.sh).
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
@@ -20,16 +20,16 @@ fail() {
     echo "deploy test: FAILED, $1" >&2
     compose ps >&2 || true
     compose logs --no-color --tail 5 >&2 || true
-    cat "$complaints" >&2
+    cat "$error_log" >&2
     exit 1
 }
 
-complaints=$(mktemp)
+error_log=$(mktemp)
 cleanup() {
     compose down --volumes --timeout 20 >/dev/null 2>&1 || true
     for machine in 1 2 3; do on_machine "$machine" down --volumes --timeout 1 >/dev/null 2>&1 || true; done
     docker rm --force quoris-test-plain >/dev/null 2>&1 || true
-    rm -f "$complaints"
+    rm -f "$error_log"
 }
 trap cleanup EXIT
 
@@ -41,7 +41,7 @@ compose() {
     fi
 }
 
-# Addresses of the loopback stand in for real machines.
+# Loopback addresses stand in for separate hosts.
 on_machine() {
     project=quoris-test-$1 file=compose.machine.yaml QUORIS_ADDRESS=127.0.77.$1 compose "${@:2}"
 }
@@ -58,13 +58,13 @@ cli() {
     deploy/rootfs/system/bin/cluster-cli "$@"
 }
 
-refuses() { # the error that a client without a password must get, and options for redis-cli
+expect_rejected() { # the error that a client without a password must get, and options for redis-cli
     local reply
     reply=$(env -u REDISCLI_AUTH redis-cli "${@:2}" ping 2>&1) || true
     grep -q "$1" <<<"$reply" || fail "expected $1 without a password, got: $reply"
 }
 
-say() {
+log() {
     echo "deploy test: $SECONDS s, $*"
 }
 
@@ -80,7 +80,7 @@ wait_until_ok() {
     fail "$1: $(cli check "$(address 1):6379" 2>&1)"
 }
 
-# The number of the machine that leads the first shard, and of one that does not.
+# Prints the number of the machine that leads the first shard.
 leader() {
     cli status --json "$(address 1):6379" | python3 -c '
 import json, sys
@@ -93,70 +93,70 @@ other() {
     echo $(($1 % 3 + 1))
 }
 
-# The client counts for as long as it runs.
-counted() {
-    # It may be sent to a machine that has just gone.
+# Prints a counter that the client keeps incrementing.
+read_counter() {
+    # The request may be redirected to a machine that has just failed.
     timeout 2 redis-cli -c -h "$(address "$1")" get py:counter:0 2>/dev/null || true
 }
 
-client_goes_on() { # asked on a machine that is well
+expect_progress() { # HEALTHY_MACHINE
     local before now
-    before=$(counted "$1")
+    before=$(read_counter "$1")
     for _ in $(seq 600); do
-        now=$(counted "$1")
+        now=$(read_counter "$1")
         [[ $before =~ ^[0-9]+$ ]] || before=$now
         [[ $now =~ ^[0-9]+$ ]] && [ "$now" -gt "$before" ] && return
         sleep 0.1
     done
-    fail "the client does not go on"
+    fail "the client makes no progress"
 }
 
 export QUORIS_NET=${QUORIS_NET:-172.30.77} QUORIS_PASSWORD=secret REDISCLI_AUTH=secret
 compose build --quiet
 SECONDS=0
 compose up --detach || fail "the containers did not start"
-wait_until_ok "the cluster did not form itself"
-say "the cluster serves"
+wait_until_ok "the cluster was not created"
+log "the cluster is up"
 cli status "$(address 1):6379"
-refuses NOAUTH -h "$(address 1)"
+expect_rejected NOAUTH -h "$(address 1)"
 
 coproc client {
-    target/python/bin/python tests/clients/redis_py.py cluster "$(address 1)" 6379 "$QUORIS_PASSWORD" 2>"$complaints"
+    target/python/bin/python tests/clients/redis_py.py cluster "$(address 1)" 6379 "$QUORIS_PASSWORD" 2>"$error_log"
 }
-exec {told}<&"${client[0]}" {tell}>&"${client[1]}"
-read -r line <&"$told" && [ "$line" = ready ] || fail "the client did not begin"
+exec {from_client}<&"${client[0]}" {to_client}>&"${client[1]}"
+read -r line <&"$from_client" && [ "$line" = ready ] || fail "the client did not start"
 
 machine=$(leader)
-say "killing machine $machine, which leads a shard"
+log "killing machine $machine, which leads a shard"
 compose kill "node-$machine"
-client_goes_on "$(other "$machine")"
+expect_progress "$(other "$machine")"
 compose up --detach
 wait_until_ok "the killed machine did not come back"
 
 machine=$(leader)
-say "taking machine $machine off the network, which leads a shard"
+log "partitioning machine $machine, which leads a shard"
 container=$(compose ps --quiet "node-$machine")
 docker network disconnect quoris-test_quoris "$container"
-client_goes_on "$(other "$machine")"
+expect_progress "$(other "$machine")"
 docker network connect --ip "$(address "$machine")" quoris-test_quoris "$container"
-wait_until_ok "the machine did not find back"
+wait_until_ok "the machine did not rejoin"
 
 for machine in 1 2 3; do
-    say "making the container of machine $machine anew"
+    log "recreating the container of machine $machine"
     compose up --detach --no-deps --force-recreate "node-$machine"
-    client_goes_on "$(other "$machine")"
-    wait_until_ok "the new container did not take over"
+    expect_progress "$(other "$machine")"
+    wait_until_ok "the new container did not rejoin"
 done
 
-say "restarting every container"
+log "restarting every container"
 compose restart
 wait_until_ok "the cluster did not come back"
-client_goes_on 1
+expect_progress 1
 compose run --rm create | grep -q "already form one cluster" || fail "create is not idempotent"
 
-echo enough >&"$tell"
-read -r line <&"$told" || fail "the client lost something"
-say "ok, $line"
+echo enough >&"$to_client"
+read -r line <&"$from_client" || fail "the client's final check failed"
+log "ok, $line"
 compose down --volumes --timeout 1
 
 for machine in 1 2 3; do
@@ -165,16 +165,16 @@ for machine in 1 2 3; do
 done
 on_machine 1 exec -T nodes cluster-cli create --yes 127.0.77.{1,2,3}:6379
 eventually cli check 127.0.77.2:6379
-say "ok, three machines serve"
+log "ok, compose.machine.yaml works"
 
 file=compose.try.yaml
 compose up --detach
 eventually cli ping 127.0.0.1:6379
 eventually curl --fail --silent http://127.0.0.1:7100/readyz
-refuses NOAUTH
-say "ok, a node to try serves"
+expect_rejected NOAUTH
+log "ok, compose.try.yaml works"
 
 docker run --detach --rm --name quoris-test-plain quoris:latest >/dev/null
 eventually docker exec quoris-test-plain cluster-cli ping 127.0.0.1:6379
-refuses DENIED -h "$(docker inspect --format '{{.NetworkSettings.Networks.bridge.IPAddress}}' quoris-test-plain)"
-say "ok, the image is in protected mode"
+expect_rejected DENIED -h "$(docker inspect --format '{{.NetworkSettings.Networks.bridge.IPAddress}}' quoris-test-plain)"
+log "ok, the image is in protected mode"

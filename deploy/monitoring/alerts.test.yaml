@@ -1,10 +1,10 @@
-# What raises an alarm, and what does not: `promtool test rules deploy/monitoring/alerts.test.yaml`.
+# Unit tests of the alert rules: `promtool test rules deploy/monitoring/alerts.test.yaml`.
 
 rule_files: [alerts.yaml]
 evaluation_interval: 15s
 
 tests:
-  - name: a node dies, and its shard goes on
+  - name: a node fails and its shard stays available
     interval: 15s
     input_series:
       - series: up{job="quoris", instance="a:9121"}
@@ -21,7 +21,7 @@ tests:
         values: 1x40
       - series: redis_instance_info{job="quoris", instance="a:9121", port="6379", shard="5e"}
         values: 1x40
-      # Something else that Prometheus watches, and that never told of a node.
+      # An unrelated scrape target that has never exported Quoris metrics.
       - series: up{job="other", instance="c:80"}
         values: 0x40
     alert_rule_test:
@@ -63,7 +63,7 @@ tests:
               summary: Shard 5e has no leader
               description: The shard has lost its quorum and is unavailable. Start the stopped nodes, or fix the network partition.
 
-  - name: followers may lag by as much as their leader writes in half a minute
+  - name: replication lag alerts above 30 seconds of writes
     interval: 15s
     input_series:
       - series: quoris_last_index{job="quoris", instance="a:9121", port="6379"}
@@ -85,7 +85,7 @@ tests:
               summary: Follower c:6379 is 50k entries behind
               description: The follower lags by more than 30 seconds of writes and could not take over promptly. Its disk, CPU or network is too slow, or it is still catching up.
 
-  - name: memory counts where nothing may be evicted, and only on our nodes
+  - name: the memory alert fires only for Quoris nodes that cannot evict
     interval: 1m
     input_series:
       - series: redis_memory_used_bytes{job="quoris", instance="a:9121", port="6379"}
@@ -115,7 +115,7 @@ tests:
               summary: a:9121, port 6379, uses 95% of its maxmemory
               description: At the limit, writes are rejected with -OOM. Raise maxmemory, add a shard, or set a maxmemory-policy that evicts keys.
 
-  - name: what is stored on is full, broken, or wrong
+  - name: disk, log, divergence and certificate alerts
     interval: 1m
     input_series:
       - series: quoris_voters{job="quoris", instance="a:9121", port="6379"}

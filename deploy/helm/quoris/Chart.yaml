@@ -1,4 +1,4 @@
-# A cluster on Kubernetes: see "Kubernetes" in docs/deployment.md.
+# See docs/operations/deployment.md.
 apiVersion: v2
 name: quoris
 description: A Redis-compatible cluster that loses no acknowledged write

@@ -1,32 +1,32 @@
-# What can be chosen about a cluster. `helm install quoris deploy/helm/quoris -f mine.yaml`
+# Default values. Override them with `helm install quoris deploy/helm/quoris -f my-values.yaml`.
 
 image:
   repository: quoris
-  # The chart's appVersion, unless something is given.
+  # Defaults to the chart's appVersion.
   tag: ""
   pullPolicy: IfNotPresent
   # Names of secrets for a private registry.
   pullSecrets: []
 
-# Pods, and nodes in each. Three pods with three nodes are three shards that each have a node in every pod.
-# A multiple of `copies`.
+# Number of pods (a multiple of `copies`) and nodes per pod. The cluster has pods * nodes / copies shards.
+# For example, three pods with three nodes each form three shards, each with one replica per pod.
 pods: 3
 nodes: 1
-# Nodes of a shard: 1, 3 or 5. Of three, one may fail; of five, two.
+# Replicas per shard, including the leader: 1, 3 or 5. Three tolerate one failure, five tolerate two.
 copies: 3
 
-# MiB that a node may fill with data (maxmemory). What a pod asks for follows from it.
+# maxmemory per node, in MiB. The pod's memory request and limit are derived from it.
 memory: 1024
-# Cores for each node.
+# CPU request per node, in cores.
 cpu: 1
 
 storage:
-  # For each pod. Log and snapshots take three to four times the data.
+  # Volume size per pod. The log and snapshots need three to four times the size of the data.
   size: 10Gi
-  # The cluster's default class, unless one is named.
+  # Empty selects the default storage class.
   className: ""
 
-# Further directives, as in quoris.conf.
+# Additional quoris.conf directives.
 config: ""
 
 auth:
@@ -36,21 +36,21 @@ auth:
   existingSecret: ""
 
 placement:
-  # DoNotSchedule keeps a pod waiting rather than on a machine that has its share already; ScheduleAnyway is
-  # for clusters with fewer machines than pods.
+  # `whenUnsatisfiable` of the topology spread constraints. Set `hosts` to ScheduleAnyway if pods cannot be
+  # spread evenly over the hosts.
   hosts: DoNotSchedule
   zones: ScheduleAnyway
-  # What the nodes of a shard are kept apart by. `metadata.labels['topology.kubernetes.io/zone']` where pods
-  # have that label, as they do from Kubernetes 1.35 on.
+  # Pod field that sets `cluster-zone`, the failure domain across which a shard's replicas are spread. Use
+  # `metadata.labels['topology.kubernetes.io/zone']` if pods have that label (Kubernetes 1.35 and later).
   zoneField: spec.nodeName
   nodeSelector: {}
   tolerations: []
 
-# The domain of the Kubernetes cluster. Nodes are known by the names of their pods, which stay.
+# DNS domain of the Kubernetes cluster. Nodes announce the stable DNS names of their pods.
 clusterDomain: cluster.local
 
 service:
-  # Where clients begin; redirections then lead them to the pods.
+  # The Service that clients first connect to. Redirects then point at individual pods.
   type: ClusterIP
   annotations: {}
 
@@ -70,9 +70,9 @@ networkPolicy:
           app.kubernetes.io/name: prometheus
 
 monitoring:
-  # For the Prometheus operator: what to ask, and when to raise an alarm.
+  # Creates a ServiceMonitor and alert rules for the Prometheus Operator.
   enabled: false
-  # What its Prometheus looks for.
+  # Labels by which Prometheus selects these resources.
   labels: {}
   interval: 15s
   # A ConfigMap for Grafana's sidecar.

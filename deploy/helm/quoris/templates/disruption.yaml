@@ -4,7 +4,7 @@ metadata:
   name: {{ include "quoris.name" . }}
   labels: {{- include "quoris.labels" . | nindent 4 }}
 spec:
-  # Of a shard of three, one node may be away.
+  # A shard with three replicas tolerates one unavailable node.
   maxUnavailable: 1
   selector:
     matchLabels: {{- include "quoris.selector" . | nindent 6 }}

@@ -10,7 +10,7 @@ spec:
     matchLabels: {{- include "quoris.selector" . | nindent 6 }}
   policyTypes: [Ingress]
   ingress:
-    # The bus: only the nodes of this release.
+    # Cluster bus: only the nodes of this release.
     - from:
         - podSelector:
             matchLabels: {{- include "quoris.selector" . | nindent 14 }}

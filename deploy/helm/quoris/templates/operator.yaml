@@ -1,4 +1,4 @@
-{{- /* Forms the cluster, replaces nodes that lost their volume, and brings in what is added. */ -}}
+{{- /* The controller: creates the cluster, replaces nodes that lost their volume, and adds new pods. */ -}}
 apiVersion: apps/v1
 kind: Deployment
 metadata:

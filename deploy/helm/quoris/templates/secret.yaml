@@ -1,5 +1,5 @@
 {{- if not .Values.auth.existingSecret }}
-{{- /* What was drawn at the first installation stays. */}}
+{{- /* Upgrades keep the values that were generated at installation. */}}
 {{- $kept := (lookup "v1" "Secret" .Release.Namespace (include "quoris.name" .)).data | default dict }}
 apiVersion: v1
 kind: Secret
@@ -7,7 +7,7 @@ metadata:
   name: {{ include "quoris.name" . }}
   labels: {{- include "quoris.labels" . | nindent 4 }}
   annotations:
-    # The volumes outlive the release, and so has this: they are of no use without it.
+    # The volumes outlive the release and are unusable without this Secret.
     helm.sh/resource-policy: keep
 type: Opaque
 data:

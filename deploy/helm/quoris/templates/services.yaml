@@ -1,4 +1,4 @@
-{{- /* Gives the pods their names, whether they are ready or not: they have to find each other first. */ -}}
+{{- /* Headless Service. It publishes unready pods too, because nodes must reach each other to become ready. */ -}}
 apiVersion: v1
 kind: Service
 metadata:

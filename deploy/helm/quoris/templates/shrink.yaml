@@ -1,4 +1,4 @@
-{{- /* Before an upgrade takes nodes away: moves what they have to the others. If that fails, so does the upgrade. */ -}}
+{{- /* Migrates data off the nodes that an upgrade removes. If this job fails, the upgrade fails. */ -}}
 {{- $old := lookup "apps/v1" "StatefulSet" .Release.Namespace (include "quoris.name" .) }}
 {{- if $old }}
 {{- $nodes := int (get $old.metadata.annotations "quoris/nodes") }}

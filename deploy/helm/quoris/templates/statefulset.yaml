@@ -1,5 +1,5 @@
 {{- if mod .Values.pods .Values.copies }}
-{{- fail (printf "pods is %v, but has to be a multiple of copies, which is %v" .Values.pods .Values.copies) }}
+{{- fail (printf "pods is %v, but must be a multiple of copies, which is %v" .Values.pods .Values.copies) }}
 {{- end }}
 {{- $nodes := int .Values.nodes }}
 apiVersion: apps/v1
@@ -12,9 +12,9 @@ metadata:
 spec:
   replicas: {{ .Values.pods }}
   serviceName: {{ include "quoris.name" . }}-pods
-  # A cluster that was stopped needs most of its pods before the first is ready. Updates still go one by one.
+  # After a full stop, no pod is ready until a quorum runs. Updates still roll one pod at a time.
   podManagementPolicy: Parallel
-  # Data is worth more than disk.
+  # Never delete volumes automatically.
   persistentVolumeClaimRetentionPolicy:
     whenDeleted: Retain
     whenScaled: Retain
@@ -28,7 +28,7 @@ spec:
     spec:
       automountServiceAccountToken: false
       enableServiceLinks: false
-      # Each node hands its leadership over before it stops.
+      # Allows time for each node to transfer leadership before it stops.
       terminationGracePeriodSeconds: 60
       {{- include "quoris.pullSecrets" . | nindent 6 }}
       securityContext:
@@ -61,7 +61,7 @@ spec:
           {{- include "quoris.image" . | nindent 10 }}
           args:
             - /etc/quoris/quoris.conf
-            # The name stays when the pod comes back under another address.
+            # The pod's DNS name is stable when its IP address changes.
             - --cluster-announce-ip
             - $(POD_NAME).{{ include "quoris.domain" . }}
             - --cluster-zone
@@ -93,7 +93,7 @@ spec:
               containerPort: 16379
             - name: admin
               containerPort: 9121
-          # A node that reads its data is alive but not ready.
+          # A node that is loading its data is live but not ready.
           livenessProbe:
             httpGet:
               path: /healthz
@@ -125,7 +125,7 @@ spec:
               memory: {{ include "quoris.memory" . }}
             limits:
               memory: {{ include "quoris.memory" . }}
-          securityContext: {{- include "quoris.sealed" . | nindent 12 }}
+          securityContext: {{- include "quoris.containerSecurityContext" . | nindent 12 }}
           volumeMounts:
             - name: data
               mountPath: /data

@@ -1,4 +1,4 @@
-{{- /* What several manifests have in common. */ -}}
+{{- /* Templates shared by several manifests. */ -}}
 
 {{- define "quoris.name" -}}
 {{- if contains .Chart.Name .Release.Name -}}
@@ -34,24 +34,24 @@ imagePullPolicy: {{ .Values.image.pullPolicy }}
   value: /run/secrets/quoris/password
 {{- end -}}
 
-{{- /* The domain that the pods' names are in. */ -}}
+{{- /* DNS domain of the pods. */ -}}
 {{- define "quoris.domain" -}}
 {{ include "quoris.name" . }}-pods.{{ .Release.Namespace }}.svc.{{ .Values.clusterDomain }}
 {{- end -}}
 
-{{- define "quoris.sealed" -}}
+{{- define "quoris.containerSecurityContext" -}}
 allowPrivilegeEscalation: false
 readOnlyRootFilesystem: true
 capabilities:
   drop: [ALL]
 {{- end -}}
 
-{{- /* A quarter more than the data for what is beside it, and some for the process. */ -}}
+{{- /* Pod memory: maxmemory of all nodes plus 25% overhead, plus 128 MiB for the process. */ -}}
 {{- define "quoris.memory" -}}
 {{ add (div (mul .Values.memory .Values.nodes 5) 4) 128 }}Mi
 {{- end -}}
 
-{{- /* What `cluster-cli operate` is told: every node, by the name that it announces, those of a shard in a row. */ -}}
+{{- /* Arguments of the controller: the announced name of every node, grouped by shard. */ -}}
 {{- define "quoris.operate" -}}
 - operate
 - --replicas={{ sub .Values.copies 1 }}
@@ -65,7 +65,7 @@ capabilities:
 {{- end }}
 {{- end -}}
 
-{{- /* A pod that runs nothing but that. */ -}}
+{{- /* Pod spec of the controller. */ -}}
 {{- define "quoris.operator" -}}
 automountServiceAccountToken: false
 enableServiceLinks: false
@@ -92,7 +92,7 @@ containers:
         memory: 32Mi
       limits:
         memory: 64Mi
-    securityContext: {{- include "quoris.sealed" . | nindent 6 }}
+    securityContext: {{- include "quoris.containerSecurityContext" . | nindent 6 }}
     volumeMounts:
       - name: secret
         mountPath: /run/secrets/quoris
