@@ -1,11 +1,11 @@
--- Builds the sandbox in which scripts run. This chunk receives the table of host functions and
--- returns the sandbox's globals and entry points. Lua's real globals are unreachable afterwards.
+-- Builds the sandbox in which scripts run. Takes the table of host functions and returns the
+-- sandbox environment and its entry points. Scripts cannot reach the real globals.
 --
--- Whatever a script observes must depend only on the script, its arguments and command replies:
---   * nothing outlives a script: globals and libraries cannot be changed;
---   * addresses are hidden: `tostring` numbers objects, and tables with object keys are not iterated;
---   * a script that has exhausted its budget cannot continue by catching the error.
--- Instructions of this file that run on behalf of a script count toward its budget.
+-- A script must be a deterministic function of its source, its arguments and its command replies:
+--   * no state outlives a script: globals and libraries are read-only;
+--   * addresses are hidden: `tostring` numbers objects, and writers cannot iterate over object keys;
+--   * a script cannot catch the error that ends its instruction budget.
+-- Instructions that a script executes in this file count toward its budget.
 
 local host = ...
 local error, getmetatable, ipairs, loadstring, next = error, getmetatable, ipairs, loadstring, next
@@ -18,7 +18,7 @@ local foreach = table.foreach
 local create, resume, wrap = coroutine.create, coroutine.resume, coroutine.wrap
 local ended, charge, where = host.ended, host.charge, host.where
 
--- Maps each read-only proxy table to its contents. The proxy that a script holds stays empty.
+-- Maps each read-only proxy to its contents. The proxy that a script holds is always empty.
 local inside = {}
 
 local function refuse()
@@ -35,7 +35,7 @@ local function nonexistent(_, name)
   error("Script attempted to access nonexistent global variable '" .. tostring(name) .. "'", 2)
 end
 
--- Host functions, and some functions below, return true and their results, or false and an error.
+-- Host functions, and some functions here, return `true, results...` or `false, error`.
 -- `guard` wraps such a function so that it raises the error.
 local guard = host.guard
 
@@ -52,7 +52,7 @@ local function bad_argument(name, expected, ...)
   return false, "bad argument #1 to '" .. name .. "' (" .. expected .. " expected, got " .. got .. ")"
 end
 
--- Errors that a script must not catch: its budget or the interpreter's memory is exhausted.
+-- Uncatchable errors: the instruction budget or the interpreter's memory is exhausted.
 -- The string is Lua's own out-of-memory message. Only the host raises userdata.
 local null = host.null
 local function fatal(err)
@@ -67,7 +67,7 @@ end
 
 local globals = {}
 
--- Whether the script may write. Only then is nondeterministic table iteration rejected.
+-- True for scripts that may write. Only those are barred from nondeterministic iteration.
 local writes = false
 
 local function unordered(t)
@@ -125,7 +125,7 @@ function globals.setmetatable(t, ...)
   return setmetatable(t, ...)
 end
 
--- `tostring` numbers objects in order of first use instead of printing their addresses.
+-- `tostring` numbers objects in order of first use instead of showing their addresses.
 local numbers, count = nil, 0
 
 function globals.tostring(...)
@@ -149,7 +149,7 @@ function globals.tostring(...)
   return number
 end
 
--- Redis's pcall returns the text of an error that a command raised, not its table.
+-- As in Redis, `pcall` returns the message of a command error instead of its table.
 local function plain(ok, err, ...)
   if not ok then
     if fatal(err) then error(err, 0) end
@@ -192,7 +192,7 @@ function globals.load(reader, name)
   return compile(concat(pieces), name or "=(load)")
 end
 
--- Only the host runs the garbage collector, and scripts cannot observe it.
+-- The host controls garbage collection, and scripts cannot observe it.
 function globals.collectgarbage(what)
   if what == "step" then return false end
   return 0
@@ -269,7 +269,7 @@ for name, rate in pairs {byte = "results", char = "results", format = "results",
   text[name] = toll(string[name], rate)
 end
 
--- The loops of gmatch and gsub are written in Lua, because they return to script code per match.
+-- `gmatch` and `gsub` loop in Lua because script code runs between matches.
 local both, scan, replace = host.patterns.both, host.patterns.scan, host.patterns.replace
 
 local function advance(place, ok, from, to, ...)
@@ -293,7 +293,7 @@ text.gmatch = guard(function(...)
 end)
 text.gfind = text.gmatch
 
--- Handles one gsub match. Returns an error or nil, the replacement or nil, and the match's bounds.
+-- Processes one `gsub` match. Returns an error or nil, the replacement or nil, and the match range.
 local function replaced(by, ok, from, to, ...)
   if not ok then return from end
   if not from then return nil end
@@ -343,7 +343,7 @@ globals.coroutine = seal(coroutines)
 globals.math = seal(merged(math, guard_all(host.math), {}))
 globals.os = seal(guard_all(host.os))
 for name, functions in pairs(host.libraries) do globals[name] = guard_all(functions) end
--- cjson settings are reset for every script, so `cjson.new` returns the same instance.
+-- cjson settings do not persist, so `cjson.new` can return the shared instance.
 local json = globals.cjson
 for name in pairs(host.libraries) do globals[name] = seal(globals[name]) end
 function json.new() return globals.cjson end
@@ -368,7 +368,7 @@ end
 
 function api.error_reply(...)
   if not one_string(...) then return {err = "ERR wrong number or type of arguments"} end
-  -- Truncate at the first NUL, like a C string.
+  -- Truncate at the first NUL byte, like a C string.
   local message = (...):sub(1, ((...):find("\0", 1, true) or 0) - 1)
   message = message:gsub("^%-", ""):gsub("[\r\n]+$", "")
   if not message:find(" ", 1, true) then message = "ERR " .. message end
@@ -384,8 +384,8 @@ local world = setmetatable({}, sight)
 inside[world] = globals
 globals._G = world
 
--- Function libraries. While a library registers its functions, it sees only a restricted
--- environment that is identical on every load.
+-- Function libraries. While a library registers its functions, it sees only the restricted,
+-- deterministic `loading` environment.
 
 local registered
 local lower, find, is_flag = string.lower, string.find, host.is_flag
@@ -501,7 +501,7 @@ loading_api = seal(setmetatable(loading_api, {__index = nonexistent}))
 local loading = {redis = loading_api, server = loading_api}
 setmetatable(loading, {__index = nonexistent})
 
--- Entry points that the host calls.
+-- Entry points.
 
 local function trap(err)
   if fatal(err) then return err end
@@ -520,7 +520,7 @@ local function prepare(can_write)
   writes, numbers, count = can_write, nil, 0
 end
 
--- Runs a library's body. Returns true and the registered functions, or false and the error.
+-- Runs a library's top-level code. Returns true and its registered functions, or false and the error.
 local function enter(library)
   sight.__index, registered = loading, {callbacks = {}, list = {}}
   local ok, err = xpcall(library, trap)
@@ -536,7 +536,7 @@ local function load(library)
   return ok, ok and all.list or all
 end
 
--- The library's body is rerun for each call, so that no state persists in its local variables.
+-- The library is rerun for each call, so that its local variables keep no state.
 local function call_function(library, name, keys, values)
   local ok, all = enter(library)
   if not ok then return false, all end
