@@ -1,8 +1,8 @@
-"""Cache-aside: ask the cache first, load what is missing, drop what has changed.
+"""Cache-aside: read from the cache, load on a miss, and invalidate on a write.
 
-Two things are easily forgotten, and shown here. When a popular entry is missing, one of its many
-readers loads it while the others wait. And a reader that loaded a value just before it changed
-must not put the old value back: it holds a lease, and whoever changes the value takes it away.
+A lease prevents two common problems. On a miss, only the lease holder loads the value while the
+other readers wait, which avoids a cache stampede. A write revokes the lease, so a reader that
+loaded the old value cannot store it afterwards.
 
 Run: make run   (in another terminal)
      target/python/bin/python examples/cache_aside.py [host:port]
@@ -16,12 +16,12 @@ from concurrent.futures import ThreadPoolExecutor
 from connect import connect
 
 CACHED_SECONDS = 60
-# For how long a reader that died while loading keeps the others waiting.
+# The longest time for which a reader that crashes while loading blocks the others.
 LEASE_MS = 5_000
 
 
 class Database:
-    """The slow one; it counts how often it is asked."""
+    """Stands in for the backing database and counts reads."""
 
     def __init__(self):
         self.rows = {}
@@ -39,7 +39,7 @@ class Cache:
 
     @staticmethod
     def keys(product):
-        # The braces put both keys into one slot, so that one transaction can cover them.
+        # The hash tag puts both keys in one slot, so that one transaction can cover them.
         return f"example:cache:{{{product}}}", f"example:cache:{{{product}}}:lease"
 
     def get(self, product):
@@ -56,9 +56,9 @@ class Cache:
         return json.loads(cached)
 
     def take_lease(self, product):
-        """What is cached after all, and a lease unless another reader has it.
+        """Returns (cached value or None, lease token or None if another reader holds the lease).
 
-        Both in one step: between two, another reader could fill the cache and give its lease back.
+        This must be atomic: otherwise another reader could fill the cache between the two commands.
         """
         token = uuid.uuid4().hex
         value, lease = self.keys(product)
@@ -69,11 +69,11 @@ class Cache:
         return cached, token if taken else None
 
     def fill(self, product, token, loaded):
-        """Stores what was loaded if the lease is still held, and says whether it was."""
+        """Stores the loaded value if the lease is still held. Returns whether it was stored."""
         value, lease = self.keys(product)
 
         def store(transaction):
-            # `lease` is watched: if it changes before the end, the transaction is run again.
+            # `lease` is watched: if it changes before EXEC, redis-py retries the transaction.
             held = transaction.get(lease) == token
             transaction.multi()
             if held:
@@ -101,7 +101,7 @@ def main():
     cache.update("teapot", {"price": 25})
     assert cache.get("teapot") == {"price": 25}
 
-    # A slow reader: it has loaded 25, then the price changes, then it wants to store 25.
+    # A slow reader loads 25, the price changes, and the reader then tries to store 25.
     cache.update("teapot", {"price": 25})
     _, slow = cache.take_lease("teapot")
     loaded = database.load("teapot")

@@ -1,8 +1,8 @@
-// Pub/sub chat: rooms that reach every member on whichever node, and announcements to all rooms.
+// Pub/sub chat: rooms whose members may be connected to any node, and announcements to everyone.
 //
-// Rooms are sharded channels (SPUBLISH): a message stays on the shard that the room's name belongs
-// to. Announcements are ordinary channels (PUBLISH) and cross the whole cluster. Who is not there
-// misses the message; a chat that must not lose any keeps them in a stream.
+// Rooms are sharded channels (SPUBLISH), so a message stays within the shard that owns the channel.
+// Announcements use an ordinary channel (PUBLISH) and reach the whole cluster. Delivery is at most
+// once: a disconnected member misses messages. Use a stream if that is not acceptable.
 //
 // Run: make run   (in another terminal)
 //      node examples/chat.mjs [host:port]
@@ -18,38 +18,38 @@ const ANNOUNCEMENTS = "example:chat:announcements";
 class Member {
   constructor(name) {
     this.name = name;
-    this.heard = [];
+    this.received = [];
   }
 
-  async enter(rooms) {
+  async join(rooms) {
     this.client = await connectNodeRedis();
-    await this.client.subscribe(ANNOUNCEMENTS, (text) => this.heard.push(`! ${text}`));
+    await this.client.subscribe(ANNOUNCEMENTS, (text) => this.received.push(`! ${text}`));
     for (const name of rooms) {
-      await this.client.sSubscribe(room(name), (text) => this.heard.push(`${name}: ${text}`));
+      await this.client.sSubscribe(room(name), (text) => this.received.push(`${name}: ${text}`));
     }
   }
 
-  say(name, text) {
+  send(name, text) {
     return this.client.sPublish(room(name), `<${this.name}> ${text}`);
   }
 
-  heardIn(name) {
-    return this.heard.filter((line) => line.startsWith(`${name}: `));
+  receivedIn(name) {
+    return this.received.filter((line) => line.startsWith(`${name}: `));
   }
 }
 
 const [ann, bob, cy] = [new Member("ann"), new Member("bob"), new Member("cy")];
-await ann.enter(["garden", "kitchen"]);
-await bob.enter(["garden"]);
-await cy.enter(["kitchen"]);
+await ann.join(["garden", "kitchen"]);
+await bob.join(["garden"]);
+await cy.join(["kitchen"]);
 
 for (let number = 0; number < MESSAGES; number += 1) {
-  await ann.say("garden", `message ${number}`);
+  await ann.send("garden", `message ${number}`);
 }
-await cy.say("kitchen", "is it warm in the garden?");
+await cy.send("kitchen", "is it warm in the garden?");
 await bob.client.publish(ANNOUNCEMENTS, "we close at ten");
 
-// Bob hears all of the garden in order, nothing of the kitchen; all hear the announcement.
+// Members receive the messages of their rooms in order, and all receive the announcement.
 const garden = Array.from({ length: MESSAGES }, (_, at) => `garden: <ann> message ${at}`);
 const question = "kitchen: <cy> is it warm in the garden?";
 const counts = [
@@ -58,19 +58,19 @@ const counts = [
   [cy, 2],
 ];
 for (const [member, count] of counts) {
-  await until(`${member.name} has heard all`, () => member.heard.length >= count);
-  assert(member.heard.includes("! we close at ten"));
+  await until(`${member.name} has received all messages`, () => member.received.length >= count);
+  assert(member.received.includes("! we close at ten"));
 }
-assert.deepEqual(bob.heardIn("garden"), garden);
-assert.deepEqual(ann.heardIn("garden"), garden);
-assert.deepEqual(ann.heardIn("kitchen"), [question]);
-assert.deepEqual(cy.heardIn("kitchen"), [question]);
+assert.deepEqual(bob.receivedIn("garden"), garden);
+assert.deepEqual(ann.receivedIn("garden"), garden);
+assert.deepEqual(ann.receivedIn("kitchen"), [question]);
+assert.deepEqual(cy.receivedIn("kitchen"), [question]);
 
-// Who has left hears nothing more.
+// A member that has unsubscribed receives no more messages.
 await bob.client.sUnsubscribe(room("garden"));
-await ann.say("garden", "is anybody here?");
-await until("ann has heard it", () => ann.heard.length === MESSAGES + 3);
-assert.equal(bob.heard.length, MESSAGES + 1);
+await ann.send("garden", "is anybody here?");
+await until("ann has received it", () => ann.received.length === MESSAGES + 3);
+assert.equal(bob.received.length, MESSAGES + 1);
 
 await Promise.all([ann, bob, cy].map((member) => member.client.close()));
 console.log(`chat: ${MESSAGES} messages arrived in order in their room, announcements in all`);

@@ -1,6 +1,6 @@
-// How the programs for Node find the cluster: `redis://host:port` or `host:port` as the first
-// argument or in REDIS_URL, else what `make run` starts. Any node of the cluster will do; the
-// libraries ask it for the others.
+// Connection helpers for the Node.js examples. The seed address is the first argument or REDIS_URL
+// (`redis://host:port` or `host:port`) and defaults to the cluster of `make run`. The client
+// discovers the other nodes.
 
 import { setTimeout as pause } from "node:timers/promises";
 
@@ -12,7 +12,7 @@ function address() {
   return new URL(given.includes("://") ? given : `redis://${given}`);
 }
 
-// A client of ioredis. `redisOptions` are those of its connections to single nodes.
+// Returns an ioredis cluster client. `redisOptions` apply to each node connection.
 export function connectIoredis(redisOptions = {}) {
   const { hostname, port, username, password } = address();
   const login = password ? { username: username || undefined, password } : {};
@@ -21,7 +21,7 @@ export function connectIoredis(redisOptions = {}) {
   });
 }
 
-// A client of node-redis, connected.
+// Returns a connected node-redis cluster client.
 export async function connectNodeRedis() {
   const { href, username, password } = address();
   const login = password ? { username: username || undefined, password } : {};
@@ -31,10 +31,10 @@ export async function connectNodeRedis() {
   return client;
 }
 
-// Waits for something that others bring about. The limit is there to end a run in which they fail.
-export async function until(what, look) {
+// Polls `condition` until it is true. Throws after 60 seconds.
+export async function until(what, condition) {
   const deadline = Date.now() + 60_000;
-  while (!(await look())) {
+  while (!(await condition())) {
     if (Date.now() > deadline) throw new Error(`gave up waiting until ${what}`);
     await pause(5);
   }

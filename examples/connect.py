@@ -1,7 +1,7 @@
-"""How the programs for Python find the cluster.
+"""Connection helpers for the Python examples.
 
-`redis://host:port` or `host:port` as the first argument or in REDIS_URL, else what `make run`
-starts. Any node of the cluster will do; the library asks it for the others.
+The seed address is the first argument or REDIS_URL (`redis://host:port` or `host:port`) and
+defaults to the cluster of `make run`. The client discovers the other nodes.
 """
 
 import os
@@ -17,10 +17,10 @@ def connect():
     return RedisCluster.from_url(url, decode_responses=True)
 
 
-def until(what, look):
-    """Waits for something that others bring about; the limit ends a run in which they fail."""
+def until(what, condition):
+    """Polls `condition` until it is true. Raises TimeoutError after 60 seconds."""
     deadline = time.monotonic() + 60
-    while not look():
+    while not condition():
         if time.monotonic() > deadline:
             raise TimeoutError(f"gave up waiting until {what}")
         time.sleep(0.005)

@@ -1,4 +1,4 @@
-"""Geo search: which places are near here, how far are they, and which of them are open.
+"""Geo search: find nearby places with their distances, and filter them by a set of open places.
 
 Run: make run   (in another terminal)
      target/python/bin/python examples/geo_search.py [host:port]
@@ -8,7 +8,7 @@ import math
 
 from connect import connect
 
-# Both keys on one shard, so that they can be intersected.
+# The hash tag puts the keys in one slot, so that they can be intersected.
 PLACES = "example:geo:{museums}"
 OPEN = "example:geo:{museums}:open"
 NEARBY = "example:geo:{museums}:nearby"
@@ -27,7 +27,7 @@ EARTH_RADIUS_METRES = 6_372_797.56
 
 
 def metres(one, other):
-    """The distance on a sphere."""
+    """Returns the great-circle distance (haversine formula)."""
     (lon1, lat1), (lon2, lat2) = (map(math.radians, place) for place in (one, other))
     u, v = math.sin((lat2 - lat1) / 2), math.sin((lon2 - lon1) / 2)
     root = math.sqrt(u * u + math.cos(lat1) * math.cos(lat2) * v * v)
@@ -54,8 +54,8 @@ def main():
         if metres(NOTRE_DAME, at) <= 3_000
     )
     assert [name for name, _ in found] == [name for _, name in expected]
-    for (_, told), (computed, _) in zip(found, expected):
-        assert abs(told - computed) < 1, f"{told} m instead of {computed} m"
+    for (_, reported), (computed, _) in zip(found, expected):
+        assert abs(reported - computed) < 1, f"{reported} m instead of {computed} m"
 
     across = client.geodist(PLACES, "Louvre", "British Museum", unit="km")
     assert abs(across - metres(MUSEUMS["Louvre"], MUSEUMS["British Museum"]) / 1000) < 0.01

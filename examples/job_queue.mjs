@@ -1,8 +1,8 @@
-// Job queue with BullMQ: delays, priorities, retries with a growing pause, and two workers.
+// Job queue with BullMQ: delays, priorities, retries with exponential backoff, and two workers.
 //
-// BullMQ keeps a queue in many keys and changes them by scripts; on a cluster, a prefix in braces
-// puts them all on one shard. What it promises is "at least once": a worker that loses touch with
-// its job may do it again.
+// BullMQ stores a queue in many keys and updates them with scripts. On a cluster, the prefix must be
+// a hash tag so that they share a slot. Delivery is at least once: a job whose worker loses its
+// lock may run again.
 //
 // Run: make run   (in another terminal)
 //      node examples/job_queue.mjs [host:port]
@@ -17,13 +17,13 @@ const JOBS = 60;
 const NAME = "mails";
 const prefix = "{example:bullmq}";
 
-// Workers wait for as long as it takes; so BullMQ asks for no limit on retries.
+// BullMQ requires unlimited retries for the blocking connections of its workers.
 const connect = () => connectIoredis({ maxRetriesPerRequest: null });
 const connections = [connect(), connect(), connect()];
 const queue = new Queue(NAME, { connection: connections[0], prefix });
 await queue.obliterate({ force: true });
 
-// Every tenth job fails twice before it works.
+// Every tenth job fails twice before it succeeds.
 const tried = new Map();
 async function send(job) {
   const attempt = (tried.get(job.data.number) ?? 0) + 1;

@@ -1,7 +1,7 @@
-"""Leaderboard: points arrive all the time, the ranking is always there.
+"""Leaderboard: a ranking that stays current under concurrent score updates.
 
-A sorted set keeps players by points. The week's board and the board of all time change in one
-transaction; a season's board is made of the weeks' by ZUNIONSTORE.
+A sorted set ranks players by points. The weekly and all-time boards are updated in one
+transaction, and ZUNIONSTORE combines the weekly boards into a season.
 
 Run: make run   (in another terminal)
      target/python/bin/python examples/leaderboard.py [host:port]
@@ -13,7 +13,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 from connect import connect
 
-# The braces keep all boards of the game on one shard.
+# The hash tag puts all boards of the game in one slot.
 GAME = "example:board:{chess}"
 PLAYERS = [f"player{number:02}" for number in range(40)]
 
@@ -32,12 +32,12 @@ class Leaderboard:
         return self.client.zrange(f"{GAME}:{board}", 0, count - 1, desc=True, withscores=True)
 
     def place(self, board, player):
-        """From 1 for the best; None for who has not played."""
+        """Returns the 1-based rank, or None if the player has no score."""
         rank = self.client.zrevrank(f"{GAME}:{board}", player)
         return None if rank is None else rank + 1
 
     def around(self, board, player, neighbours):
-        """The player with as many others before and behind."""
+        """Returns the player and up to `neighbours` players on each side."""
         place = self.place(board, player)
         first = max(place - 1 - neighbours, 0)
         last = place - 1 + neighbours
@@ -48,7 +48,7 @@ class Leaderboard:
 
 
 def ranking(points):
-    """What the board should say: by points, and among equals by name, both downwards."""
+    """Returns the expected order: by points and then by name, both descending."""
     return sorted(points.items(), key=lambda entry: (entry[1], entry[0]), reverse=True)
 
 
@@ -58,8 +58,8 @@ def main():
     boards = [f"week:{week}" for week in weeks] + ["ever", "season"]
     board.client.delete(*[f"{GAME}:{name}" for name in boards])
 
-    dice = random.Random(1)
-    games = [(dice.choice(weeks), dice.choice(PLAYERS), dice.randint(1, 50)) for _ in range(1_000)]
+    rng = random.Random(1)
+    games = [(rng.choice(weeks), rng.choice(PLAYERS), rng.randint(1, 50)) for _ in range(1_000)]
     with ThreadPoolExecutor(10) as arrivals:
         list(arrivals.map(lambda game: board.score(*game), games))
 

@@ -1,8 +1,8 @@
-// Job queue on lists: nothing but BLMOVE, and no job is lost with the worker that had it.
+// Reliable queue on lists: BLMOVE ensures that a worker crash loses no job.
 //
-// A worker moves a job from the queue into a list of its own, and removes it there when it is done.
-// It shows that it lives by a key that expires; the jobs of a worker that does not are put back.
-// So each job is done at least once, and what a job does must bear being done twice.
+// A worker moves a job from the queue to its own processing list and removes it when it is done.
+// Each worker refreshes a heartbeat key with a TTL. If that key expires, its jobs are requeued.
+// Delivery is at least once, so jobs must be idempotent.
 //
 // Run: make run   (in another terminal)
 //      node examples/list_queue.mjs [host:port]
@@ -13,7 +13,7 @@ import { connectIoredis, until } from "./connect.mjs";
 
 const JOBS = 200;
 const ALIVE_MS = 60_000;
-// The braces keep all lists of the queue on one shard.
+// The hash tag puts all keys of the queue in one slot.
 const QUEUE = "example:queue:{mail}";
 const WORKERS = `${QUEUE}:workers`;
 const DONE = `${QUEUE}:done`;
@@ -23,17 +23,17 @@ const alive = (worker) => `${QUEUE}:alive:${worker}`;
 
 const client = connectIoredis();
 
-async function showLife(worker) {
+async function heartbeat(worker) {
   await client.sadd(WORKERS, worker);
   await client.set(alive(worker), "1", "PX", ALIVE_MS);
 }
 
-// `crashAfter` jobs, the worker is gone without a word, with one job in its hands.
+// Simulates a crash after `crashAfter` jobs, leaving one job in the processing list.
 async function work(worker, crashAfter = Infinity) {
-  // A blocking command needs a connection of its own.
+  // A blocking command needs a dedicated connection.
   const connection = connectIoredis();
   for (let taken = 1; ; taken += 1) {
-    await showLife(worker);
+    await heartbeat(worker);
     const job = await connection.blmove(QUEUE, own(worker), "LEFT", "RIGHT", 2);
     if (job !== null) {
       if (taken > crashAfter) break;
@@ -45,7 +45,7 @@ async function work(worker, crashAfter = Infinity) {
   connection.disconnect();
 }
 
-// Puts back what workers held that show no life any more.
+// Requeues the jobs of workers whose heartbeat has expired.
 async function rescue() {
   let rescued = 0;
   for (const worker of await client.smembers(WORKERS)) {
@@ -59,15 +59,15 @@ async function rescue() {
 const workers = ["w1", "w2", "w3"];
 await client.del(QUEUE, WORKERS, DONE, ...workers.flatMap((it) => [own(it), alive(it)]));
 
-// This one waits before there is anything to do, and is gone after five jobs.
+// This worker blocks on the empty queue first, and crashes after five jobs.
 const gone = work("w1", 5);
 for (let job = 0; job < JOBS; job += 1) {
   await client.rpush(QUEUE, `mail ${job}`);
 }
 await gone;
 assert.equal(await client.llen(own("w1")), 1);
-assert.equal(await rescue(), 0, "it may only be slow");
-// As if its time had passed.
+assert.equal(await rescue(), 0, "the heartbeat has not expired yet");
+// Simulate the expiration of its heartbeat.
 await client.del(alive("w1"));
 assert.equal(await rescue(), 1);
 

@@ -1,9 +1,9 @@
-"""Distributed lock: one holder at a time, and nobody releases what is another's.
+"""Distributed lock with fencing tokens.
 
-SET NX PX takes the lock under a random token; a script releases it only if the token is still
-there, in one step. The lock ends by itself if its holder dies. Because a holder may also be slow
-and not notice that its time is over, each taking gets a growing number, the fence, and what the
-lock protects refuses a number that is older than one it has seen.
+SET NX PX acquires the lock with a random token, and a script releases it only if that token
+still matches. The lock expires if its holder crashes. A slow holder may not notice the expiration,
+so each acquisition also gets an increasing fencing token, and the protected resource rejects
+tokens older than the newest one that it has seen.
 
 Run: make run   (in another terminal)
      target/python/bin/python examples/lock.py [host:port]
@@ -15,7 +15,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 from connect import connect, until
 
-TAKE = """
+ACQUIRE = """
     if not redis.call('SET', KEYS[1], ARGV[1], 'NX', 'PX', ARGV[2]) then
         return false
     end
@@ -39,36 +39,36 @@ class Lock:
     def __init__(self, client, name, milliseconds):
         self.milliseconds = milliseconds
         self.token = uuid.uuid4().hex
-        # The braces put the lock and its fence on one shard.
+        # The hash tag puts the lock and its fencing counter in one slot.
         self.keys = [f"example:lock:{{{name}}}", f"example:lock:{{{name}}}:fence"]
-        self.take_script = client.register_script(TAKE)
+        self.acquire_script = client.register_script(ACQUIRE)
         self.release_script = client.register_script(RELEASE)
         self.extend_script = client.register_script(EXTEND)
 
-    def try_to_take(self):
-        """The fence, or None while somebody holds the lock."""
-        return self.take_script(self.keys, [self.token, self.milliseconds])
+    def try_acquire(self):
+        """Returns the fencing token, or None if the lock is already held."""
+        return self.acquire_script(self.keys, [self.token, self.milliseconds])
 
-    def take(self):
-        while (fence := self.try_to_take()) is None:
+    def acquire(self):
+        while (fence := self.try_acquire()) is None:
             time.sleep(0.005)
         return fence
 
     def release(self):
-        """Whether it was still ours."""
+        """Releases the lock. Returns False if this instance no longer held it."""
         return self.release_script(self.keys[:1], [self.token]) == 1
 
     def extend(self):
-        """Starts its time anew; says whether it was still ours."""
+        """Resets the lock's TTL. Returns False if this instance no longer held it."""
         return self.extend_script(self.keys[:1], [self.token, self.milliseconds]) == 1
 
 
-class TooLate(Exception):
-    """The lock's time was over, and another has had it since."""
+class StaleFencingToken(Exception):
+    """The lock has expired and another client has acquired it since."""
 
 
 class Account:
-    """What the lock protects: reading and writing are two steps."""
+    """The protected resource. Its read-modify-write is not atomic."""
 
     def __init__(self):
         self.balance = 0
@@ -76,7 +76,7 @@ class Account:
 
     def deposit(self, amount, fence):
         if fence < self.fence:
-            raise TooLate
+            raise StaleFencingToken
         self.fence = fence
         balance = self.balance
         time.sleep(0.001)
@@ -92,7 +92,7 @@ def main():
     def worker(number):
         for _ in range(10):
             lock = Lock(client, "account", 30_000)
-            account.deposit(1, lock.take())
+            account.deposit(1, lock.acquire())
             assert lock.release()
         return number
 
@@ -100,20 +100,20 @@ def main():
         assert list(workers.map(worker, range(8))) == list(range(8))
     assert account.balance == 80, f"{account.balance} of 80 deposits are left"
 
-    # A holder that is not heard of again; then one that is slower than its lock.
+    # The lock of a slow holder expires. It can no longer extend, release or write.
     slow, other = Lock(client, "account", 30), Lock(client, "account", 30_000)
-    late = slow.take()
-    until("the lock ends by itself", lambda: other.try_to_take() is not None)
-    assert not slow.extend() and not slow.release(), "it is another's"
-    assert other.extend() and slow.try_to_take() is None
+    late = slow.acquire()
+    until("the lock expires", lambda: other.try_acquire() is not None)
+    assert not slow.extend() and not slow.release(), "another client holds the lock"
+    assert other.extend() and slow.try_acquire() is None
     assert other.release() and not other.release()
 
     third = Lock(client, "account", 30_000)
-    account.deposit(1, third.take())
+    account.deposit(1, third.acquire())
     try:
         account.deposit(1, late)
         raise AssertionError("the fence did not hold")
-    except TooLate:
+    except StaleFencingToken:
         assert account.balance == 81
     assert third.release()
 

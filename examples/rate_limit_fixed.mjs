@@ -1,8 +1,8 @@
-// Fixed-window rate limit: at most so many requests of one user in each minute.
+// Fixed-window rate limiter: at most LIMIT requests per user in each minute.
 //
-// One counter per user and window, which goes away by itself. INCR and EXPIRE are one transaction,
-// so that no counter stays for ever. It is the cheapest limit; around the border of two windows it
-// lets twice as many through: a sliding window does not.
+// Each user and window has a counter with a TTL. INCR and EXPIRE run in one transaction, so every
+// counter expires. This is the cheapest limiter, but unlike a sliding window it allows up to twice
+// the limit around a window boundary.
 //
 // Run: make run   (in another terminal)
 //      node examples/rate_limit_fixed.mjs [host:port]
@@ -29,15 +29,15 @@ async function allow(user, now = Date.now()) {
 const now = Date.now();
 const later = now + WINDOW_SECONDS * 1000;
 for (const user of ["ann", "bob"]) {
-  // A user's counters share a slot, as the name is in braces; those of two users need not.
+  // The user name is the hash tag, so one DEL can cover only one user's counters.
   await client.del([counter(user, now), counter(user, later)]);
 }
 
 const requests = Array.from({ length: 100 }, () => allow("ann", now));
 const allowed = (await Promise.all(requests)).filter(Boolean).length;
 assert.equal(allowed, LIMIT);
-assert(await allow("bob", now), "one user's requests are no other's");
-assert(await allow("ann", later), "the next window starts anew");
+assert(await allow("bob", now), "limits must be per user");
+assert(await allow("ann", later), "the next window must start at zero");
 const left = await client.ttl(counter("ann", now));
 assert(left > 0 && left <= WINDOW_SECONDS, `the counter would stay for ${left} s`);
 

@@ -1,8 +1,8 @@
-// Sliding-window rate limit: at most so many requests of one user in any stretch of a second.
+// Sliding-window rate limiter: at most LIMIT requests per user in any one-second interval.
 //
-// A sorted set holds the times of the requests that were let through. One script removes the old
-// ones, counts, and adds: nothing can come between. It takes the time from the server, so the
-// clocks of the clients do not matter.
+// A sorted set holds the timestamps of the allowed requests. One script atomically removes old
+// entries, counts the rest and adds the new one. It uses the server's clock, so client clock skew
+// does not matter.
 //
 // Run: make run   (in another terminal)
 //      node examples/rate_limit_sliding.mjs [host:port]
@@ -40,12 +40,12 @@ const key = "example:sliding:{ann}";
 await client.del(key);
 await client.del("example:sliding:{bob}");
 
-// A window so long that it does not end meanwhile.
+// Use a window long enough that no request leaves it during the check.
 const answers = await Promise.all(Array.from({ length: 100 }, () => allow("ann", 60_000)));
 const allowed = answers.filter((answer) => answer === 1).length;
 assert.equal(allowed, LIMIT);
 assert.equal(await allow("ann", 60_000), 0);
-assert.equal(await allow("bob", 60_000), 1, "one user's requests are no other's");
+assert.equal(await allow("bob", 60_000), 1, "limits must be per user");
 
 // With the short window, the old requests leave it one by one.
 await until("the window has moved on", async () => (await allow("ann")) === 1);

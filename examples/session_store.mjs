@@ -1,7 +1,7 @@
-// Session store: a hash per session that goes away when it is not used, and "log out everywhere".
+// Session store: one hash per session with an idle timeout, and "log out everywhere".
 //
-// The user's name is in every key's braces, so a user's sessions live on one shard and can change
-// together; the session's name carries it, as a cookie would.
+// The user name is the hash tag of every key, so a user's sessions share a slot and can be updated
+// together. The session ID, which would be the cookie value, starts with the user name.
 //
 // Run: make run   (in another terminal)
 //      node examples/session_store.mjs [host:port]
@@ -30,14 +30,14 @@ async function logIn(user, data) {
   return session;
 }
 
-// Reading a session keeps it for another while. Null if it has ended.
+// Returns the session data and refreshes its TTL, or returns null if it has expired.
 async function read(session) {
   const key = ofSession(session);
   const [data] = await client.multi().hGetAll(key).pExpire(key, IDLE_MS).exec();
   return Object.keys(data).length === 0 ? null : { ...data };
 }
 
-// False if the session has ended: writing must not bring it back without an expiry.
+// Returns false if the session has expired. A write must not recreate an expired session.
 async function write(session, field, value) {
   const key = ofSession(session);
   const transaction = client.multi().exists(key).hSet(key, field, value).pExpire(key, IDLE_MS);
@@ -62,7 +62,7 @@ assert.equal(await read("ann.guessed"), null);
 
 const idle = await client.pTTL(ofSession(laptop));
 assert(idle > 0 && idle <= IDLE_MS, `it would stay for ${idle} ms`);
-// Half an hour of nothing, made shorter. Looking by EXISTS does not count as use.
+// Shorten the TTL to simulate an idle session. EXISTS does not refresh it.
 await client.pExpire(ofSession(laptop), 20);
 await until("it has ended", async () => (await client.exists(ofSession(laptop))) === 0);
 assert.equal(await read(laptop), null);

@@ -1,9 +1,9 @@
-"""Stream pipeline: orders go in, invoices come out, and no order is lost with its worker.
+"""Stream pipeline: turns orders into invoices and loses no order if a worker crashes.
 
-The workers of one stage form a consumer group: each order is given to one of them. One that does
-not acknowledge, because it is gone, loses its orders to the others (XAUTOCLAIM). An invoice is
-written and the order acknowledged in one transaction, and writing an invoice again changes
-nothing: so each order has exactly one invoice, though an order may be worked on twice.
+The workers form a consumer group, which delivers each order to one of them. Other workers claim
+orders that stay unacknowledged (XAUTOCLAIM). One transaction writes the invoice and acknowledges
+the order, and that write is idempotent. Each order therefore gets exactly one invoice, even if it
+is processed twice.
 
 Run: make run   (in another terminal)
      target/python/bin/python examples/stream_pipeline.py [host:port]
@@ -16,12 +16,12 @@ from redis import ResponseError
 
 from connect import connect, until
 
-# The braces keep the stages on one shard, so that transactions can span them.
+# The hash tag puts both keys in one slot, so that a transaction can cover them.
 ORDERS = "example:stream:{shop}:orders"
 INVOICES = "example:stream:{shop}:invoices"
 GROUP = "billing"
 COUNT = 300
-# An order that was not acknowledged for so long is taken from its worker.
+# An order that stays unacknowledged for this long can be claimed by another worker.
 IDLE_MS = 100
 
 
@@ -41,7 +41,7 @@ class Worker:
         return [order for _, orders in in_pairs(replies) for order in orders]
 
     def abandoned(self):
-        """Orders that others have left lying."""
+        """Claims orders that have been pending for at least IDLE_MS."""
         reply = self.client.xautoclaim(ORDERS, GROUP, self.name, IDLE_MS, "0-0", count=10)
         self.claimed += len(reply[1])
         return reply[1]
@@ -55,7 +55,7 @@ class Worker:
 
 
 def in_pairs(replies):
-    """The streams of a reply: RESP2 gives pairs, RESP3 a map."""
+    """Returns (stream, entries) pairs from a RESP2 array or a RESP3 map."""
     return replies.items() if isinstance(replies, dict) else replies or []
 
 
@@ -72,7 +72,7 @@ def main():
     for number in range(COUNT):
         order = {"pieces": number % 7 + 1, "price": number}
         expected[client.xadd(ORDERS, order)] = str(order["pieces"] * order["price"])
-    # This one takes orders and is never heard of again.
+    # Simulate a worker that reads ten orders and then crashes.
     Worker(client, "gone").new()
     assert client.xpending(ORDERS, GROUP)["pending"] == 10
 

@@ -1,7 +1,7 @@
-// Unique visitors: how many different people came, per day and per week, in 12 KiB a day.
+// Unique visitors: approximate daily and weekly counts in 12 KiB per day.
 //
-// A HyperLogLog counts without remembering whom it has seen, with a standard error of 0.81 %.
-// PFCOUNT of several days counts who came on several of them once.
+// A HyperLogLog estimates cardinality with a standard error of 0.81% without storing the elements.
+// PFCOUNT over several days counts a returning visitor once.
 //
 // Run: make run   (in another terminal)
 //      node examples/unique_visitors.mjs [host:port]
@@ -11,11 +11,11 @@ import assert from "node:assert/strict";
 import { connectIoredis } from "./connect.mjs";
 
 const client = connectIoredis();
-// The braces keep the days of one site on one shard.
+// The hash tag puts all keys of one site in one slot.
 const day = (number) => `example:visitors:{site}:day:${number}`;
 const week = "example:visitors:{site}:week";
 
-// Visitors `first` to `last` come, each of them three times.
+// Records three visits on day `number` for each visitor from `first` up to, but excluding, `last`.
 async function visits(number, first, last) {
   for (let round = 0; round < 3; round += 1) {
     for (let visitor = first; visitor < last; visitor += 500) {
@@ -25,7 +25,7 @@ async function visits(number, first, last) {
   }
 }
 
-function isAbout(found, exact) {
+function assertClose(found, exact) {
   assert(Math.abs(found - exact) <= exact * 0.03, `${found} instead of about ${exact}`);
 }
 
@@ -34,13 +34,13 @@ await visits(1, 0, 10_000);
 await visits(2, 5_000, 15_000);
 await visits(3, 0, 2_000);
 
-isAbout(await client.pfcount(day(1)), 10_000);
-isAbout(await client.pfcount(day(3)), 2_000);
-isAbout(await client.pfcount(day(1), day(2)), 15_000);
+assertClose(await client.pfcount(day(1)), 10_000);
+assertClose(await client.pfcount(day(3)), 2_000);
+assertClose(await client.pfcount(day(1), day(2)), 15_000);
 await client.pfmerge(week, day(1), day(2), day(3));
 const found = await client.pfcount(week);
-isAbout(found, 15_000);
-assert.equal(await client.pfadd(day(1), "visitor 0"), 0, "who has been seen changes nothing");
+assertClose(found, 15_000);
+assert.equal(await client.pfadd(day(1), "visitor 0"), 0, "a known visitor must not change the estimate");
 assert((await client.strlen(day(1))) <= 12_304);
 
 await client.quit();

@@ -1,27 +1,26 @@
-// BullMQ while leaders die: `failover_bullmq.js HOST PORT`. See rounds.js for how it is led.
+// BullMQ during failovers: `failover_bullmq.js HOST PORT`. See rounds.js for the test protocol.
 //
-// BullMQ promises "at least once": a worker whose connection breaks can lose its lock on a job,
-// and the job is run again. So what a job does may be done more than once, but a job is *completed*
-// once: its change from active to completed is one script. What is checked, by BullMQ's own stream
-// of events: every job that was added is completed, exactly once, and none has failed. Jobs have
-// names, so that adding one again when the first answer was lost adds nothing.
+// BullMQ delivers at least once: a worker that loses its connection can lose its lock on a job, which
+// then runs again. But a job completes only once, because one script moves it from active to
+// completed. This program checks in BullMQ's event stream that every job completed exactly once and
+// that none failed. Jobs have explicit IDs, so retrying an add after a lost reply is idempotent.
 
 import assert from "node:assert/strict";
 
 import { Queue, Worker } from "bullmq";
 
 import { connect as connectTo, Progress, rounds } from "./rounds.js";
-import { until, untilItWorks } from "./until_told.js";
+import { until, retry } from "./until_told.js";
 
 const JOBS_PER_ROUND = 200;
 const NAME = "work";
 const prefix = "{failover:bullmq}";
-// No event may be trimmed away before it is counted.
+// Large enough that no event is trimmed before it is counted.
 const streams = { events: { maxLen: 1_000_000 } };
 
 const connections = [];
 function connect() {
-  // Workers wait for as long as it takes; so BullMQ asks for no limit on retries.
+  // BullMQ requires unlimited retries for the blocking connections of its workers.
   const connection = connectTo({ maxRetriesPerRequest: null });
   connections.push(connection);
   return connection;
@@ -48,7 +47,7 @@ const workers = [0, 1].map(() => {
     connection: connect(),
     prefix,
     concurrency: 10,
-    // A job whose worker got no answer becomes another's soon, and as often as leaders die.
+    // Reassign stalled jobs quickly, and allow them to stall in every failover.
     lockDuration: 3_000,
     stalledInterval: 1_000,
     maxStalledCount: 1_000,
@@ -67,7 +66,7 @@ function add() {
     attempts: 1_000,
     backoff: { type: "fixed", delay: 20 },
   };
-  return untilItWorks(() => queue.add("job", { number }, opts));
+  return retry(() => queue.add("job", { number }, opts));
 }
 
 const adding = [];
@@ -78,7 +77,7 @@ await rounds(async () => {
 });
 await Promise.all(adding);
 await until("all jobs are completed", async () => {
-  return (await untilItWorks(() => queue.getCompletedCount())) === jobs;
+  return (await retry(() => queue.getCompletedCount())) === jobs;
 });
 
 const states = ["waiting", "active", "delayed", "prioritized", "failed"];

@@ -1,9 +1,8 @@
-// Chat over publish and subscribe while leaders die: `failover_chat.js HOST PORT`. See rounds.js
-// for how it is led; the leaders that die are those of the shard of `{failover:chat}`.
+// Pub/sub during failovers: `failover_chat.js HOST PORT`. See rounds.js for the test protocol. The
+// test kills the leaders of the shard that owns `{failover:chat}`.
 //
-// What is said on nodes that live is heard on nodes that live, all of it, and of each writer in the
-// order in which it spoke. On nodes that die and come back messages are missed, as in Redis; but
-// what is heard of a writer stays in order there too, and nothing is heard twice.
+// Between nodes that stay up, every message must arrive, in order per publisher. Nodes that are
+// killed and restarted may lose messages, as in Redis, but must not reorder or duplicate them.
 
 import assert from "node:assert/strict";
 import { setTimeout as pause } from "node:timers/promises";
@@ -11,15 +10,15 @@ import { setTimeout as pause } from "node:timers/promises";
 import { Redis } from "ioredis";
 
 import { connect, Progress, rounds } from "./rounds.js";
-import { until, untilItWorks } from "./until_told.js";
+import { until, retry } from "./until_told.js";
 
 const ROOM = "failover:room";
 const OPENING = "opening 0";
 
 const field = (fields, name) => fields[fields.indexOf(name) + 1];
 
-// One node of each shard that nobody kills, and all nodes of the other shard.
-async function nodesByFate(client) {
+// Returns one node of each unaffected shard, and all nodes of the shard whose leaders are killed.
+async function classifyNodes(client) {
   const shards = await client.cluster("SHARDS");
   const slot = await client.cluster("KEYSLOT", "{failover:chat}");
   const has = (shard) => {
@@ -36,7 +35,7 @@ async function nodesByFate(client) {
 
 const clients = [];
 function connectTo(node) {
-  // What is sent twice would be heard twice.
+  // A resent PUBLISH would be delivered twice.
   const options = { autoResendUnfulfilledCommands: false, maxRetriesPerRequest: 0 };
   const client = new Redis({ ...node, ...options, retryStrategy: () => 20 });
   client.on("error", (error) => console.error(`${error}`));
@@ -44,78 +43,78 @@ function connectTo(node) {
   return client;
 }
 
-// The numbers that a listener has heard of each writer, in the order of their arrival.
+// Subscribes on `node`. Returns a map from publisher to sequence numbers in order of arrival.
 async function listen(node) {
   const client = connectTo(node);
-  const heard = new Map();
+  const received = new Map();
   client.on("message", (_, message) => {
     const [writer, number] = message.split(" ");
-    if (!heard.has(writer)) heard.set(writer, []);
-    heard.get(writer).push(Number(number));
+    if (!received.has(writer)) received.set(writer, []);
+    received.get(writer).push(Number(number));
   });
-  await untilItWorks(() => client.subscribe(ROOM));
-  return heard;
+  await retry(() => client.subscribe(ROOM));
+  return received;
 }
 
-let enough = false;
-const said = new Progress();
+let stopping = false;
+const published = new Progress();
 
-// Speaks until it is enough, and returns how many messages were taken. `bears` errors, or not.
-async function write(client, name, bears) {
-  let taken = 0;
-  for (let number = 0; !enough; number += 1) {
+// Publishes until the test stops, and returns the number of acknowledged messages.
+async function write(client, name, ignoreErrors) {
+  let acknowledged = 0;
+  for (let number = 0; !stopping; number += 1) {
     try {
       await client.publish(ROOM, `${name} ${number}`);
-      taken += 1;
-      said.add();
+      acknowledged += 1;
+      published.add();
     } catch (error) {
-      if (!bears) throw error;
+      if (!ignoreErrors) throw error;
     }
     await pause(2);
   }
-  return taken;
+  return acknowledged;
 }
 
 const cluster = connect();
-const { living, dying } = await untilItWorks(() => nodesByFate(cluster));
-const [heard, heardOnDying] = await Promise.all([
+const { living, dying } = await retry(() => classifyNodes(cluster));
+const [received, receivedOnKilled] = await Promise.all([
   Promise.all(living.map(listen)),
   Promise.all(dying.map(listen)),
 ]);
 const writers = living.map(connectTo);
 const dyingWriters = dying.map(connectTo);
-// Nodes tell each other who listens.
+// Wait until the subscriptions have propagated to all nodes.
 await until("every node knows of the listeners", async () => {
   for (const writer of [...writers, ...dyingWriters]) await writer.publish(ROOM, OPENING);
-  return heard.every((words) => words.get("opening")?.length >= 5);
+  return received.every((byPublisher) => byPublisher.get("opening")?.length >= 5);
 });
 
 const writing = Promise.all([
   ...writers.map((client, at) => write(client, `living${at}`, false)),
   ...dyingWriters.map((client, at) => write(client, `dying${at}`, true)),
 ]);
-await Promise.race([writing, rounds(() => said.more(100))]);
-enough = true;
+await Promise.race([writing, rounds(() => published.more(100))]);
+stopping = true;
 const counts = (await writing).slice(0, writers.length);
-const isComplete = (words) => counts.every((count, at) => words.get(`living${at}`)?.length >= count);
-await until("everything is heard", () => heard.every(isComplete));
+const isComplete = (byPublisher) => counts.every((count, at) => byPublisher.get(`living${at}`)?.length >= count);
+await until("everything is heard", () => received.every(isComplete));
 clients.forEach((client) => client.disconnect());
 cluster.disconnect();
 
-for (const words of heard) {
+for (const byPublisher of received) {
   counts.forEach((count, at) => {
     const all = Array.from({ length: count }, (_, number) => number);
-    assert.deepEqual(words.get(`living${at}`), all);
+    assert.deepEqual(byPublisher.get(`living${at}`), all);
   });
 }
 let besides = 0;
-for (const words of [...heard, ...heardOnDying]) {
-  words.delete("opening");
-  for (const [writer, numbers] of words) {
+for (const byPublisher of [...received, ...receivedOnKilled]) {
+  byPublisher.delete("opening");
+  for (const [writer, numbers] of byPublisher) {
     const isAscending = numbers.every((number, at) => at === 0 || numbers[at - 1] < number);
     assert(isAscending, `${writer} is heard out of order`);
-    if (writer.startsWith("dying") || heardOnDying.includes(words)) besides += numbers.length;
+    if (writer.startsWith("dying") || receivedOnKilled.includes(byPublisher)) besides += numbers.length;
   }
 }
 const total = counts.reduce((sum, count) => sum + count, 0);
-console.log(`${total} messages, all heard and in order by ${heard.length} listeners; ${besides} in order besides`);
+console.log(`${total} messages, all heard and in order by ${received.length} listeners; ${besides} in order besides`);

@@ -1,12 +1,11 @@
-"""Consumer groups with XAUTOCLAIM while leaders die: `failover_groups.py HOST PORT`.
+"""Consumer groups with XAUTOCLAIM during failovers: `failover_groups.py HOST PORT`.
 
-It says "ready"; for each line "round" on its standard input it waits until some more entries have
-been worked on, and says "busy": then a leader dies. The line "enough" comes last.
+Follows the test protocol that rounds.js describes.
 
-A producer adds numbers, again if the answer was lost. Three consumers read them, and take over
-what another got but did not acknowledge: the answer that gave it may have been lost. An entry's
-number is stored and the entry acknowledged in one transaction. In the end every number has been
-stored, nothing is pending, and nothing is left to read.
+A producer adds numbers and retries if a reply is lost. Three consumers read them and claim entries
+that stay unacknowledged, for example because an XREADGROUP reply was lost. One transaction stores
+a number and acknowledges its entry. At the end, every number must be stored, and no entry may be
+pending or unread.
 """
 
 import sys
@@ -21,8 +20,8 @@ SEEN = "{failover:groups}:seen"
 GROUP = "group"
 CONSUMERS = 3
 IDLE_MS = 300
-# So long that only a fault reaches it.
-PATIENCE_SECONDS = 100
+# Generous, so that only a real failure reaches it.
+TIMEOUT_SECONDS = 100
 
 
 def connect():
@@ -30,9 +29,9 @@ def connect():
     return RedisCluster(host=host, port=port, decode_responses=True, socket_timeout=10)
 
 
-def until_it_works(action):
-    """A leader may be missing for a moment: that is an error, and trying again is the answer."""
-    deadline = time.monotonic() + PATIENCE_SECONDS
+def retry(action):
+    """Retries `action` until it succeeds, because commands can fail during a failover."""
+    deadline = time.monotonic() + TIMEOUT_SECONDS
     while True:
         try:
             return action()
@@ -43,48 +42,48 @@ def until_it_works(action):
             time.sleep(0.02)
 
 
-def until(what, look):
-    deadline = time.monotonic() + PATIENCE_SECONDS
-    while not look():
+def until(what, condition):
+    deadline = time.monotonic() + TIMEOUT_SECONDS
+    while not condition():
         assert time.monotonic() < deadline, f"gave up waiting until {what}"
         time.sleep(0.01)
 
 
 class Work:
     def __init__(self):
-        self.enough = threading.Event()
+        self.stopping = threading.Event()
         self.finished = threading.Event()
         self.failures = []
         self.produced = 0
-        # One number for each consumer, which alone changes it.
+        # Each consumer thread updates only its own element.
         self.consumed = [0] * CONSUMERS
         self.claimed = [0] * CONSUMERS
 
     def produce(self):
         client = connect()
-        while not self.enough.is_set():
+        while not self.stopping.is_set():
             number = self.produced
-            until_it_works(lambda: client.xadd(STREAM, {"number": number}))
+            retry(lambda: client.xadd(STREAM, {"number": number}))
             self.produced += 1
-            # Consumers keep up, so that they are at work when a leader dies.
+            # Limit the backlog, so that consumers are working on recent entries during a failover.
             until("consumers keep up", lambda: self.produced - sum(self.consumed) < 200)
 
     def consume(self, number):
         client = connect()
         while not self.finished.is_set():
             for entry, fields in self.take(client, number):
-                until_it_works(lambda: self.store(client, entry, fields["number"]))
+                retry(lambda: self.store(client, entry, fields["number"]))
                 self.consumed[number] += 1
 
     def take(self, client, number):
         name = f"consumer {number}"
-        claim = until_it_works(
+        claim = retry(
             lambda: client.xautoclaim(STREAM, GROUP, name, IDLE_MS, "0-0", count=20)
         )
         self.claimed[number] += len(claim[1])
         if claim[1]:
             return claim[1]
-        replies = until_it_works(
+        replies = retry(
             lambda: client.xreadgroup(GROUP, name, {STREAM: ">"}, count=20, block=100)
         )
         pairs = replies.items() if isinstance(replies, dict) else replies or []
@@ -124,8 +123,8 @@ def create_group(client):
 
 def main():
     client = connect()
-    until_it_works(lambda: client.delete(STREAM, SEEN))
-    until_it_works(lambda: create_group(client))
+    retry(lambda: client.delete(STREAM, SEEN))
+    retry(lambda: create_group(client))
     work = Work()
     producer = work.start(work.produce)
     consumers = [work.start(work.consume, at) for at in range(CONSUMERS)]
@@ -133,11 +132,11 @@ def main():
     while sys.stdin.readline() == "round\n":
         work.more(50)
         print("busy", flush=True)
-    work.enough.set()
+    work.stopping.set()
     producer.join()
 
     def group():
-        return until_it_works(lambda: client.xinfo_groups(STREAM))[0]
+        return retry(lambda: client.xinfo_groups(STREAM))[0]
 
     def all_is_done():
         state = group()
@@ -148,7 +147,7 @@ def main():
     for consumer in consumers:
         consumer.join()
     assert not work.failures, work.failures
-    seen = until_it_works(lambda: client.smembers(SEEN))
+    seen = retry(lambda: client.smembers(SEEN))
     expected = {str(number) for number in range(work.produced)}
     assert seen == expected, (expected - seen, seen - expected)
     print(f"{work.produced} entries, none lost; {sum(work.claimed)} taken over", flush=True)

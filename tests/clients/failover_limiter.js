@@ -1,16 +1,15 @@
-// A sliding-window limiter under concurrency while leaders die: `failover_limiter.js HOST PORT`.
-// See rounds.js for how it is led.
+// A sliding-window rate limiter during failovers: `failover_limiter.js HOST PORT`.
+// See rounds.js for the test protocol.
 //
-// The script answers with the server's time at which it let a request through. Of these times no
-// more than the limit may lie in one window, whoever led: an acknowledged admission that was
-// forgotten would let another one in.
+// The script returns the server time at which it admitted a request. No window may contain more
+// than LIMIT of these times. Losing an acknowledged admission would let an extra request through.
 
 import assert from "node:assert/strict";
 import { randomUUID } from "node:crypto";
 import { setTimeout as pause } from "node:timers/promises";
 
 import { connect, Progress, rounds } from "./rounds.js";
-import { untilItWorks } from "./until_told.js";
+import { retry } from "./until_told.js";
 
 const CALLERS = 20;
 const LIMIT = 10;
@@ -30,7 +29,7 @@ const script = {
   `,
 };
 
-let enough = false;
+let stopping = false;
 const admissions = [];
 let refused = 0;
 const admitted = new Progress();
@@ -38,8 +37,8 @@ const admitted = new Progress();
 async function caller() {
   const client = connect();
   client.defineCommand("allow", script);
-  while (!enough) {
-    const time = await untilItWorks(() => client.allow(KEY, LIMIT, WINDOW_MS, randomUUID()));
+  while (!stopping) {
+    const time = await retry(() => client.allow(KEY, LIMIT, WINDOW_MS, randomUUID()));
     if (time === -1) {
       refused += 1;
       await pause(1);
@@ -53,7 +52,7 @@ async function caller() {
 
 const callers = Promise.all(Array.from({ length: CALLERS }, caller));
 await Promise.race([callers, rounds(() => admitted.more(20))]);
-enough = true;
+stopping = true;
 await callers;
 admissions.sort((one, other) => one - other);
 for (let at = LIMIT; at < admissions.length; at += 1) {

@@ -1,15 +1,14 @@
-// A queue with hidden messages, as RSMQ and Amazon's SQS have it, while leaders die:
-// `failover_queue.js HOST PORT`. See rounds.js for how it is led.
+// A queue with a visibility timeout, like RSMQ or Amazon SQS, during failovers:
+// `failover_queue.js HOST PORT`. See rounds.js for the test protocol.
 //
-// A sorted set holds when each message may be seen, a hash what it says and how often it was
-// received. Receiving hides a message for a while, deleting ends it; what is not deleted comes back.
-// So a message may be worked on more than once, but it is never lost; and nobody may receive it
-// while it is hidden from others: that would mean that an acknowledged receipt was forgotten.
+// A sorted set holds the time at which each message becomes visible, and a hash holds its body and
+// receive count. Receiving hides a message; it reappears unless it is deleted. No message may be
+// lost, and none may be received while hidden, which would mean that an acknowledged write was lost.
 
 import assert from "node:assert/strict";
 
 import { connect, Progress, rounds } from "./rounds.js";
-import { until, untilItWorks } from "./until_told.js";
+import { until, retry } from "./until_told.js";
 
 const PRODUCERS = 4;
 const CONSUMERS = 4;
@@ -19,7 +18,7 @@ const QUEUE = "{failover:queue}:Q";
 const DONE = "{failover:queue}:done";
 
 const scripts = {
-  // The same message again, because the first answer was lost, changes nothing.
+  // Idempotent, so that it can be retried after a lost reply.
   sendMessage: `
     local time = redis.call('TIME')
     local now = time[1] * 1000 + math.floor(time[2] / 1000)
@@ -39,7 +38,7 @@ const scripts = {
     redis.call('HINCRBY', KEYS[2], id .. ':rc', 1)
     return {id, redis.call('HGET', KEYS[2], id), now}
   `,
-  // What the message says stays, so that it cannot be sent once more.
+  // Keeps the message body, so that a late retry of the send is still deduplicated.
   deleteMessage: `
     redis.call('HDEL', KEYS[2], ARGV[1] .. ':rc')
     return redis.call('ZREM', KEYS[1], ARGV[1])
@@ -54,7 +53,7 @@ function connectWithScripts() {
   return client;
 }
 
-let enough = false;
+let stopping = false;
 let finished = false;
 let sent = 0;
 let received = 0;
@@ -63,17 +62,17 @@ const receipts = new Map();
 
 async function producer() {
   const client = connectWithScripts();
-  while (!enough) {
+  while (!stopping) {
     const number = sent;
     sent += 1;
-    await untilItWorks(() => client.sendMessage(SEEN_AT, QUEUE, `m${number}`, `${number}`));
-    // Consumers keep up, so that they are at work when a leader dies.
+    await retry(() => client.sendMessage(SEEN_AT, QUEUE, `m${number}`, `${number}`));
+    // Limit the backlog, so that consumers are working on recent messages during a failover.
     await until("consumers keep up", () => sent - done.count < 200);
   }
   client.disconnect();
 }
 
-// By the server's clock, receipts of a message are as far apart as it was hidden.
+// Two deliveries of a message must be at least the visibility timeout apart, by the server's clock.
 function checkReceipt(id, now) {
   const known = receipts.get(id) ?? [];
   receipts.set(id, [...known, now]);
@@ -87,33 +86,33 @@ async function consumer() {
   const client = connectWithScripts();
   while (!finished) {
     const receive = () => client.receiveMessage(SEEN_AT, QUEUE, HIDDEN_MS);
-    const [id, text, now] = await untilItWorks(receive);
+    const [id, text, now] = await retry(receive);
     if (id === undefined) continue;
     assert.equal(id, `m${text}`);
     checkReceipt(id, now);
     received += 1;
-    if ((await untilItWorks(() => client.sadd(DONE, text))) === 1) done.add();
-    await untilItWorks(() => client.deleteMessage(SEEN_AT, QUEUE, id));
+    if ((await retry(() => client.sadd(DONE, text))) === 1) done.add();
+    await retry(() => client.deleteMessage(SEEN_AT, QUEUE, id));
   }
   client.disconnect();
 }
 
 const client = connect();
-await untilItWorks(() => client.del(SEEN_AT, QUEUE, DONE));
+await retry(() => client.del(SEEN_AT, QUEUE, DONE));
 const producers = Promise.all(Array.from({ length: PRODUCERS }, producer));
 const consumers = Promise.all(Array.from({ length: CONSUMERS }, consumer));
 await Promise.race([producers, consumers, rounds(() => done.more(50))]);
-enough = true;
+stopping = true;
 await producers;
 await Promise.race([
   consumers,
-  until("the queue is empty", async () => (await untilItWorks(() => client.zcard(SEEN_AT))) === 0),
+  until("the queue is empty", async () => (await retry(() => client.zcard(SEEN_AT))) === 0),
 ]);
 finished = true;
 await consumers;
-const numbers = await untilItWorks(() => client.smembers(DONE));
+const numbers = await retry(() => client.smembers(DONE));
 const expected = Array.from({ length: sent }, (_, number) => `${number}`);
 assert.deepEqual(numbers.toSorted(), expected.toSorted());
-assert.equal(Number(await untilItWorks(() => client.hget(QUEUE, "totalsent"))), sent);
+assert.equal(Number(await retry(() => client.hget(QUEUE, "totalsent"))), sent);
 client.disconnect();
 console.log(`${sent} messages, none lost; received ${received} times, never while hidden`);

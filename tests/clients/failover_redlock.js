@@ -1,21 +1,21 @@
-// Redlock while leaders die: `failover_redlock.js HOST PORT`. See rounds.js for how it is led.
+// Redlock during failovers: `failover_redlock.js HOST PORT`. See rounds.js for the test protocol.
 //
-// The cluster is the one place where Redlock keeps its locks. A lock whose release was lost in a
-// failover ends by itself. By the holder's own reckoning, which is shorter than the server's, no
-// two locks may be valid at once: that would mean that an acknowledged lock was forgotten.
+// The cluster is Redlock's only lock server. A lock whose release is lost in a failover expires.
+// The validity periods that the clients compute, which are shorter than the server's TTL, must never
+// overlap. An overlap would mean that an acknowledged lock was lost.
 
 import assert from "node:assert/strict";
 
 import Redlock from "redlock";
 
 import { connect, Progress, rounds } from "./rounds.js";
-import { untilItWorks } from "./until_told.js";
+import { retry } from "./until_told.js";
 
 const WORKERS = 6;
 const VALID_MS = 1_500;
 const LOCK = "{failover:redlock}";
 
-let enough = false;
+let stopping = false;
 let holder = null;
 let extended = 0;
 const turns = new Progress();
@@ -31,13 +31,13 @@ async function worker() {
   const client = connect();
   const redlock = new Redlock([client], { retryCount: 10, retryDelay: 5, retryJitter: 5 });
   redlock.on("error", () => {});
-  while (!enough) {
-    let lock = await untilItWorks(() => redlock.acquire([LOCK], VALID_MS));
-    // It may have taken so long that it is over already.
+  while (!stopping) {
+    let lock = await retry(() => redlock.acquire([LOCK], VALID_MS));
+    // The lock may have expired before the reply arrived.
     if (lock.expiration <= Date.now()) continue;
     enter(lock);
     if (turns.count % 5 === 0) {
-      // An extension that fails, or whose answer was lost, ends the turn.
+      // If the extension fails or its reply is lost, release the original lock.
       const longer = await lock.extend(VALID_MS).catch(() => null);
       if (longer !== null) {
         extended += 1;
@@ -53,10 +53,10 @@ async function worker() {
 }
 
 const client = connect();
-await untilItWorks(() => client.del(LOCK));
+await retry(() => client.del(LOCK));
 const work = Promise.all(Array.from({ length: WORKERS }, worker));
 await Promise.race([work, rounds(() => turns.more(20))]);
-enough = true;
+stopping = true;
 await work;
 client.disconnect();
 console.log(`${turns.count} locks, ${extended} of them extended, never two at once`);

@@ -1,12 +1,12 @@
-// Functions and scripts on ioredis's Cluster, sent to all leaders at once or one after another:
-// `fan_out.js HOST PORT`. Every round ends as it began, with nothing loaded.
+// Sends FUNCTION and SCRIPT commands to all leaders with ioredis, concurrently and sequentially:
+// `fan_out.js HOST PORT`. Each round starts and ends with nothing loaded.
 
 import assert from "node:assert/strict";
 
 import { Cluster } from "ioredis";
 
 const ROUNDS = 2;
-// So many keys that every shard has some.
+// Enough keys to cover every shard.
 const KEYS = [...Array(24).keys()].map((number) => `fan:${number}`);
 
 const library = (version) => `#!lua name=io
@@ -17,16 +17,16 @@ redis.register_function{function_name='look', callback=function(keys)
   return redis.call('GET', keys[1])
 end, flags={'no-writes'}}`;
 
-// What the leaders answer, as values or as the texts of their errors.
-async function atOnce(cluster, ...words) {
-  const replies = cluster.nodes("master").map((node) => node.call(...words));
+// Returns the reply or the error message of each leader.
+async function concurrently(cluster, ...args) {
+  const replies = cluster.nodes("master").map((node) => node.call(...args));
   return (await Promise.allSettled(replies)).map((it) => it.value ?? it.reason.message);
 }
 
-async function inTurn(cluster, ...words) {
+async function sequentially(cluster, ...args) {
   const replies = [];
   for (const node of cluster.nodes("master")) {
-    replies.push(await node.call(...words).catch((error) => error.message));
+    replies.push(await node.call(...args).catch((error) => error.message));
   }
   return replies;
 }
@@ -71,7 +71,7 @@ async function scripts(cluster, send) {
   all(await send(cluster, "SCRIPT", "FLUSH"), /^OK$/);
   all(await send(cluster, "SCRIPT", "EXISTS", digest), /^0$/);
   await assert.rejects(cluster.evalsha(digest, 1, KEYS[0], "abc"), /NOSCRIPT/);
-  // ioredis loads it where it is missing.
+  // ioredis loads the script on demand.
   cluster.defineCommand("fanAppend", { numberOfKeys: 1, lua: text });
   for (const key of KEYS) {
     assert.equal(await cluster.fanAppend(key, "abc"), 6);
@@ -82,9 +82,9 @@ async function scripts(cluster, send) {
 const [host, port] = process.argv.slice(2);
 const cluster = new Cluster([{ host, port: Number(port) }]);
 await cluster.ping();
-await inTurn(cluster, "FUNCTION", "FLUSH");
+await sequentially(cluster, "FUNCTION", "FLUSH");
 for (let round = 0; round < ROUNDS; round += 1) {
-  for (const send of [atOnce, inTurn]) {
+  for (const send of [concurrently, sequentially]) {
     await functions(cluster, send);
     await scripts(cluster, send);
   }

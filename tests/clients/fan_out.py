@@ -1,5 +1,5 @@
-"""Functions and scripts on redis-py's RedisCluster, which sends their commands to all leaders, one
-after another: `fan_out.py HOST PORT`. Every round ends as it began, with nothing loaded."""
+"""Tests FUNCTION and SCRIPT commands with redis-py's RedisCluster, which sends them to each leader
+in turn: `fan_out.py HOST PORT`. Each round starts and ends with nothing loaded."""
 
 import sys
 
@@ -7,7 +7,7 @@ from redis.cluster import RedisCluster
 from redis.exceptions import NoScriptError, ResponseError
 
 ROUNDS = 2
-# So many keys that every shard has some.
+# Enough keys to cover every shard.
 KEYS = [f"fan:{number}" for number in range(24)]
 
 
@@ -23,13 +23,13 @@ def library(version):
     )
 
 
-def everybody(reply):
-    """What all shards said, given as the reply of each."""
-    [said] = set(reply.values())
-    return said
+def unanimous(reply):
+    """Returns the common value of a per-node reply. Fails if the nodes disagree."""
+    [value] = set(reply.values())
+    return value
 
 
-def refused(text, call):
+def expect_error(text, call):
     try:
         reply = call()
     except ResponseError as error:
@@ -45,25 +45,25 @@ def works_everywhere(client, version):
 
 
 def functions(client):
-    assert everybody(client.function_load(library(1))) == "py"
+    assert unanimous(client.function_load(library(1))) == "py"
     works_everywhere(client, 1)
-    refused("Library 'py' already exists", lambda: client.function_load(library(1)))
-    refused("Library 'py' already exists", lambda: client.function_load(library(2)))
+    expect_error("Library 'py' already exists", lambda: client.function_load(library(1)))
+    expect_error("Library 'py' already exists", lambda: client.function_load(library(2)))
     works_everywhere(client, 1)
-    assert everybody(client.function_load(library(1), replace=True)) == "py"
-    assert everybody(client.function_load(library(2), replace=True)) == "py"
+    assert unanimous(client.function_load(library(1), replace=True)) == "py"
+    assert unanimous(client.function_load(library(2), replace=True)) == "py"
     works_everywhere(client, 2)
-    refused("Error compiling", lambda: client.function_load("#!lua name=py\nx y", replace=True))
+    expect_error("Error compiling", lambda: client.function_load("#!lua name=py\nx y", replace=True))
     dump = client.function_dump()
-    assert everybody(client.function_delete("py"))
-    refused("Library not found", lambda: client.function_delete("py"))
-    refused("Function not found", lambda: client.fcall("put", 1, KEYS[0], "x"))
-    assert everybody(client.function_restore(dump))
-    refused("Library py already exists", lambda: client.function_restore(dump))
+    assert unanimous(client.function_delete("py"))
+    expect_error("Library not found", lambda: client.function_delete("py"))
+    expect_error("Function not found", lambda: client.fcall("put", 1, KEYS[0], "x"))
+    assert unanimous(client.function_restore(dump))
+    expect_error("Library py already exists", lambda: client.function_restore(dump))
     works_everywhere(client, 2)
     for _ in range(2):
-        assert everybody(client.function_flush())
-    refused("Function not found", lambda: client.fcall("put", 1, KEYS[0], "x"))
+        assert unanimous(client.function_flush())
+    expect_error("Function not found", lambda: client.fcall("put", 1, KEYS[0], "x"))
 
 
 def scripts(client):

@@ -1,10 +1,10 @@
-// A small program on ioredis: `ioredis.js HOST PORT`. See until_told.js for how it ends.
+// ioredis smoke test: `ioredis.js HOST PORT`. Ends with the failover workload of until_told.js.
 
 import assert from "node:assert/strict";
 
 import { Cluster } from "ioredis";
 
-import { until, writeUntilTold } from "./until_told.js";
+import { until, writeUntilStopped } from "./until_told.js";
 
 const STRINGS = 500;
 const numbers = [...Array(STRINGS).keys()];
@@ -20,7 +20,7 @@ async function strings(client) {
 }
 
 async function pipelines(client) {
-  // In a cluster, the keys of one of its pipelines belong to one node.
+  // ioredis requires all keys of a cluster pipeline to be on one node.
   const pipeline = client.pipeline();
   for (let number = 0; number < 100; number += 1) {
     pipeline.set(`{io:pipe}:${number}`, number);
@@ -72,7 +72,7 @@ async function messages(client) {
   const heard = [];
   listener.on("message", (channel, text) => heard.push(`${channel} ${text}`));
   assert.equal(await listener.subscribe("io:news"), 1);
-  // The client of a cluster publishes through any node; those sent through one keep their order.
+  // Order is guaranteed only per publishing node, so publish through a single one.
   const [publisher] = client.nodes("master");
   const sent = [...Array(20).keys()];
   for (const number of sent) {
@@ -89,6 +89,6 @@ client.on("error", (error) => console.error(`${error}`));
 for (const part of [strings, pipelines, collections, expiry, scan, messages]) {
   await part(client);
 }
-const acknowledged = await writeUntilTold(client, "io");
+const acknowledged = await writeUntilStopped(client, "io");
 client.disconnect();
 console.log(`all ${acknowledged} acknowledged writes are there`);

@@ -1,4 +1,4 @@
-"""Reads the metrics of a process as Prometheus does, and prints the samples that are asked for.
+"""Scrapes and parses an OpenMetrics endpoint, and prints the samples with the given names.
 
 usage: metrics.py URL NAME…
 """

@@ -1,10 +1,10 @@
-// A small program on node-redis: `node_redis.js HOST PORT`. See until_told.js for how it ends.
+// node-redis smoke test: `node_redis.js HOST PORT`. Ends with the failover workload of until_told.js.
 
 import assert from "node:assert/strict";
 
 import { createCluster } from "redis";
 
-import { until, writeUntilTold } from "./until_told.js";
+import { until, writeUntilStopped } from "./until_told.js";
 
 const STRINGS = 500;
 const numbers = [...Array(STRINGS).keys()];
@@ -20,7 +20,7 @@ async function strings(client) {
 }
 
 async function pipelines(client) {
-  // Commands of one turn of the event loop leave as one pipeline per node.
+  // node-redis pipelines the commands of one event loop tick per node.
   const replies = await Promise.all(
     numbers.flatMap((number) => [
       client.set(`nr:pipe:${number}`, `${number}`),
@@ -71,6 +71,6 @@ await client.connect();
 for (const part of [strings, pipelines, collections, expiry, scan]) {
   await part(client);
 }
-const acknowledged = await writeUntilTold(client, "nr");
+const acknowledged = await writeUntilStopped(client, "nr");
 client.destroy();
 console.log(`all ${acknowledged} acknowledged writes are there`);

@@ -1,8 +1,8 @@
-"""A small program on redis-py: `redis_py.py cluster|plain HOST PORT [PASSWORD]`.
+"""redis-py smoke test: `redis_py.py cluster|plain HOST PORT [PASSWORD]`.
 
-When its first part is done it says "ready" and goes on writing until a line arrives on its
-standard input; meanwhile a leader may die. Its last line counts the acknowledged writes, after
-every one of them has been found again.
+After the basic checks, it prints "ready" and keeps writing until a line arrives on stdin. The
+caller may kill a leader meanwhile. It then verifies every acknowledged write and prints their
+number.
 """
 
 import sys
@@ -14,8 +14,8 @@ from redis.cluster import RedisCluster
 
 STRINGS = 500
 COUNTERS = 64
-# So long that only a fault reaches it.
-PATIENCE_SECONDS = 100
+# Generous, so that only a real failure reaches it.
+TIMEOUT_SECONDS = 100
 
 
 def connect(kind, host, port, password=None):
@@ -75,7 +75,7 @@ def errors(client):
 def expiry(client):
     assert client.set("py:brief", "1", px=50) is True
     assert client.set("py:long", "1", ex=1000) is True
-    deadline = time.monotonic() + PATIENCE_SECONDS
+    deadline = time.monotonic() + TIMEOUT_SECONDS
     while client.get("py:brief") is not None:
         assert time.monotonic() < deadline, "the key stays"
         time.sleep(0.005)
@@ -92,17 +92,17 @@ def scan(client):
 def messages(client):
     listener = client.pubsub()
     listener.subscribe("py:news")
-    assert listener.get_message(timeout=PATIENCE_SECONDS)["type"] == "subscribe"
+    assert listener.get_message(timeout=TIMEOUT_SECONDS)["type"] == "subscribe"
     for number in range(20):
         client.publish("py:news", number)
-        message = listener.get_message(timeout=PATIENCE_SECONDS)
+        message = listener.get_message(timeout=TIMEOUT_SECONDS)
         assert (message["channel"], message["data"]) == ("py:news", str(number)), message
     listener.close()
 
 
-def until_it_works(action):
-    """A leader may be missing for a moment: that is an error, and trying again is the answer."""
-    deadline = time.monotonic() + PATIENCE_SECONDS
+def retry(action):
+    """Retries `action` until it succeeds, because commands can fail during a failover."""
+    deadline = time.monotonic() + TIMEOUT_SECONDS
     while True:
         try:
             return action()
@@ -113,26 +113,26 @@ def until_it_works(action):
             time.sleep(0.02)
 
 
-def write_until_told(client):
-    enough = threading.Event()
-    threading.Thread(target=lambda: (sys.stdin.readline(), enough.set()), daemon=True).start()
+def write_until_stopped(client):
+    stopping = threading.Event()
+    threading.Thread(target=lambda: (sys.stdin.readline(), stopping.set()), daemon=True).start()
     written = 0
     counted = [0] * COUNTERS
     print("ready", flush=True)
     last_round = False
     while not last_round:
-        last_round = enough.is_set()
+        last_round = stopping.is_set()
         for number in range(COUNTERS):
             key = f"py:during:{written}"
-            assert until_it_works(lambda: client.set(key, f"{key} is here")) is True
+            assert retry(lambda: client.set(key, f"{key} is here")) is True
             written += 1
-            until_it_works(lambda: client.incr(f"py:counter:{number}"))
+            retry(lambda: client.incr(f"py:counter:{number}"))
             counted[number] += 1
     for number in range(written):
         key = f"py:during:{number}"
-        assert until_it_works(lambda: client.get(key)) == f"{key} is here", key
+        assert retry(lambda: client.get(key)) == f"{key} is here", key
     for number, count in enumerate(counted):
-        found = int(until_it_works(lambda: client.get(f"py:counter:{number}")))
+        found = int(retry(lambda: client.get(f"py:counter:{number}")))
         assert found >= count, f"counter {number}: {found} of {count}"
     return written + sum(counted)
 
@@ -142,7 +142,7 @@ def main():
     client = connect(kind, host, port, *sys.argv[4:])
     for part in (strings, pipelines, collections, errors, expiry, scan, messages):
         part(client)
-    acknowledged = write_until_told(client)
+    acknowledged = write_until_stopped(client)
     print(f"all {acknowledged} acknowledged writes are there", flush=True)
 
 

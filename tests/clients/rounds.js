@@ -1,13 +1,13 @@
-// How the programs of the failover tests talk to the test. They say "ready". For each line "round"
-// on the standard input they see to it that work is going on, and say "busy": then a leader dies.
-// The line "enough" comes last; what they found is their last line.
+// Line protocol between a failover program and the Rust test. The program prints "ready". For each
+// "round" on stdin, it waits until its workload has made progress and prints "busy"; the test then
+// kills a leader. After "enough", the program verifies its results and prints a summary.
 
 import { createInterface } from "node:readline/promises";
 
 import { Cluster } from "ioredis";
 
-// A connection that has come back subscribes again by itself. If it dies over that, ioredis tells
-// nobody but the process, and tries once more.
+// ioredis resubscribes after a reconnect. If the connection breaks again meanwhile, it raises an
+// unhandled rejection and then retries.
 process.on("unhandledRejection", (error) => {
   if (error.message !== "Connection is closed.") throw error;
 });
@@ -19,7 +19,7 @@ export function connect(redisOptions = {}) {
   return client;
 }
 
-// Calls `busy` for each round, with its number.
+// Runs the protocol and awaits `busy(round)` in each round.
 export async function rounds(busy) {
   console.log("ready");
   let round = 0;
@@ -32,7 +32,7 @@ export async function rounds(busy) {
   process.stdin.destroy();
 }
 
-// Counts what has been done, so that a round can wait for some more of it.
+// Counts completed operations. `more(n)` resolves after n further ones.
 export class Progress {
   count = 0;
   waiting = [];

@@ -1,4 +1,4 @@
-"""redis-py on a cluster by TLS: `tls.py HOST PORT CA CERTIFICATE KEY`."""
+"""redis-py cluster client over TLS: `tls.py HOST PORT CA CERTIFICATE KEY`."""
 
 import sys
 

@@ -1,4 +1,4 @@
-// ioredis on a cluster by TLS: `tls_ioredis.js HOST PORT CA CERTIFICATE KEY`.
+// ioredis cluster client over TLS: `tls_ioredis.js HOST PORT CA CERTIFICATE KEY`.
 
 import assert from "node:assert/strict";
 import { readFileSync } from "node:fs";

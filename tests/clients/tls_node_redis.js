@@ -1,4 +1,4 @@
-// node-redis on a cluster by TLS: `tls_node_redis.js HOST PORT CA CERTIFICATE KEY`.
+// node-redis cluster client over TLS: `tls_node_redis.js HOST PORT CA CERTIFICATE KEY`.
 
 import assert from "node:assert/strict";
 import { readFileSync } from "node:fs";

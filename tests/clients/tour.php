@@ -1,17 +1,17 @@
 <?php
-// phpredis on a cluster, doing what tour.py does: `tour.php HOST PORT`.
+// phpredis version of the cluster smoke test in tour.py: `tour.php HOST PORT`.
 
-function same($found, $expected) {
+function assert_equal($found, $expected) {
     if ($found !== $expected) throw new Exception(var_export($found, true));
 }
 
 $client = new RedisCluster(null, ["$argv[1]:$argv[2]"]);
 $keys = array_map(fn($number) => "php:$number", range(1, 300));
-same($client->mset(array_combine($keys, $keys)), true);
-same($client->mget($keys), $keys);
-same($client->multi()->incr("own:php")->del("own:php")->exec(), [1, 1]);
-same($client->eval("return redis.call('rpush', KEYS[1], ARGV[1])", ["own:php", "job"], 1), 1);
-same($client->blpop(["own:php"], 0), ["own:php", "job"]);
+assert_equal($client->mset(array_combine($keys, $keys)), true);
+assert_equal($client->mget($keys), $keys);
+assert_equal($client->multi()->incr("own:php")->del("own:php")->exec(), [1, 1]);
+assert_equal($client->eval("return redis.call('rpush', KEYS[1], ARGV[1])", ["own:php", "job"], 1), 1);
+assert_equal($client->blpop(["own:php"], 0), ["own:php", "job"]);
 $found = [];
 foreach ($client->_masters() as $leader) {
     $cursor = null;

@@ -1,6 +1,6 @@
-"""valkey-glide or coredis on a cluster: `tour.py LIBRARY HOST PORT`.
+"""Cluster smoke test for valkey-glide or coredis: `tour.py LIBRARY HOST PORT`.
 
-Keys on all shards, a transaction, a script, a wait, and a scan that has to find every key.
+Covers keys on all shards, a transaction, a script, a blocking command and a cluster-wide scan.
 """
 
 import asyncio
@@ -15,7 +15,7 @@ PUSH = "return redis.call('rpush', KEYS[1], ARGV[1])"
 async def by_glide():
     import glide
 
-    # It warns of each script that it has yet to load.
+    # glide logs a warning for each script that is not loaded yet.
     glide.Logger.init(glide.LogLevel.ERROR)
 
     options = glide.GlideClusterClientConfiguration(

@@ -1,16 +1,16 @@
-// What the programs on ioredis and node-redis share: writing until a line arrives on the standard
-// input, while a leader may die, and finding every acknowledged write again.
+// Helpers for the Node.js clients: retries, polling, and a workload that writes until a line
+// arrives on stdin and then verifies every acknowledged write.
 
 import assert from "node:assert/strict";
 import { setTimeout as pause } from "node:timers/promises";
 
 const COUNTERS = 64;
-// So long that only a fault reaches it.
-const PATIENCE_MS = 100_000;
+// Generous, so that only a real failure reaches it.
+const TIMEOUT_MS = 100_000;
 
-// A leader may be missing for a moment: that is an error, and trying again is the answer.
-export async function untilItWorks(action) {
-  const deadline = Date.now() + PATIENCE_MS;
+// Retries `action` until it succeeds, because commands can fail during a failover.
+export async function retry(action) {
+  const deadline = Date.now() + TIMEOUT_MS;
   for (;;) {
     try {
       return await action();
@@ -22,27 +22,27 @@ export async function untilItWorks(action) {
   }
 }
 
-export async function until(what, look) {
-  const deadline = Date.now() + PATIENCE_MS;
-  while (!(await look())) {
+export async function until(what, condition) {
+  const deadline = Date.now() + TIMEOUT_MS;
+  while (!(await condition())) {
     assert(Date.now() < deadline, `gave up waiting until ${what}`);
     await pause(5);
   }
 }
 
-// `client` has set, get and incr in both libraries.
-export async function writeUntilTold(client, prefix) {
-  let enough = false;
-  process.stdin.once("data", () => (enough = true));
+// Works with ioredis and node-redis. Returns the number of acknowledged writes.
+export async function writeUntilStopped(client, prefix) {
+  let stopping = false;
+  process.stdin.once("data", () => (stopping = true));
   const counted = new Array(COUNTERS).fill(0);
   let written = 0;
   console.log("ready");
   for (let lastRound = false; !lastRound; ) {
-    lastRound = enough;
+    lastRound = stopping;
     const round = counted.map(async (_, number) => {
       const key = `${prefix}:during:${written + number}`;
-      assert.equal(await untilItWorks(() => client.set(key, `${key} is here`)), "OK");
-      await untilItWorks(() => client.incr(`${prefix}:counter:${number}`));
+      assert.equal(await retry(() => client.set(key, `${key} is here`)), "OK");
+      await retry(() => client.incr(`${prefix}:counter:${number}`));
       counted[number] += 1;
     });
     await Promise.all(round);
@@ -50,10 +50,10 @@ export async function writeUntilTold(client, prefix) {
   }
   for (let number = 0; number < written; number += 1) {
     const key = `${prefix}:during:${number}`;
-    assert.equal(await untilItWorks(() => client.get(key)), `${key} is here`);
+    assert.equal(await retry(() => client.get(key)), `${key} is here`);
   }
   for (const [number, count] of counted.entries()) {
-    const found = Number(await untilItWorks(() => client.get(`${prefix}:counter:${number}`)));
+    const found = Number(await retry(() => client.get(`${prefix}:counter:${number}`)));
     assert(found >= count, `counter ${number}: ${found} of ${count}`);
   }
   process.stdin.destroy();

@@ -1,7 +1,7 @@
-"""A user with limits on redis-py: `users.py HOST PORT` of any node of a cluster without users.
+"""Tests a restricted ACL user with redis-py: `users.py HOST PORT`. The cluster must have no users.
 
-Prints "ready" when the user has done what it may, in all shards, and was refused the rest. Then it waits
-for a line on its standard input, by when the user is removed, and expects to be let in no more.
+Checks allowed commands on all shards and denied ones, and prints "ready". The caller then deletes the
+user and writes a line to stdin, after which connecting must fail.
 """
 
 import sys
