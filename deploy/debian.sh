@@ -21,7 +21,7 @@ work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 root=$work/root
 cli=$built/cluster-cli
-# The version is the second word of the output.
+# "quoris-node 0.1.0 (speaks as Redis …)"
 version=$("$built/quoris-node" --version | cut -d ' ' -f 2)
 architecture=$(dpkg --print-architecture)
 
