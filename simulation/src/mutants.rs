@@ -44,7 +44,7 @@ const MISTAKES: &[Mistake] = &[
     Mistake {
         what: "the migration source misses a key that changed after it was sent",
         theme: "moves",
-        file: "node/engine/src/keyspace/leaving.rs",
+        file: "node/engine/src/keyspace/dirty_keys.rs",
         right: "if !self.slots.as_ref().is_some_and(|slots| slots.contains(key.slot)) {",
         wrong: "if self.slots.is_none() || key.slot.number() < u16::MAX {",
     },
@@ -81,7 +81,7 @@ const MISTAKES: &[Mistake] = &[
     Mistake {
         what: "the leader still counts a removed voter toward the quorum",
         theme: "members",
-        file: "node/consensus/src/group/members.rs",
+        file: "node/consensus/src/group/membership.rs",
         right: "let Some(step) = next_step(&self.picture(since), wanted)",
         wrong: "let picture = self.picture(since);
         let mut wanted = wanted.clone();
@@ -99,7 +99,7 @@ const MISTAKES: &[Mistake] = &[
     Mistake {
         what: "a vote is not persisted",
         theme: "outages",
-        file: "node/consensus/src/log/ballot.rs",
+        file: "node/consensus/src/log/vote.rs",
         right: "self.lease.vote_saved(vote);",
         wrong: "self.lease.vote_saved(vote);
         if self.lease.led_term() != Some(u64::MAX) {
@@ -123,7 +123,7 @@ const MISTAKES: &[Mistake] = &[
     Mistake {
         what: "a follower that restarts with a shorter timeout forgets the lease that it granted",
         theme: "clocks",
-        file: "node/consensus/src/log/ballot.rs",
+        file: "node/consensus/src/log/vote.rs",
         right: "return Ok(Duration::from_millis(millis));",
         wrong: "return Ok(timeout);",
     },
@@ -155,7 +155,7 @@ const MISTAKES: &[Mistake] = &[
     Mistake {
         what: "a write with an unknown outcome is reported as not executed",
         theme: "outages",
-        file: "node/gateway/src/turn/pending.rs",
+        file: "node/gateway/src/batch/pending.rs",
         right: "(Failure::Unknown, _) if kind != Kind::Read => crate::replies::OUTCOME_UNKNOWN,",
         wrong: "(Failure::Unknown, _) if kind != Kind::Read => crate::replies::TRY_AGAIN,",
     },
