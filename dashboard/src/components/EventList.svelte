@@ -10,7 +10,7 @@
   const ELECTION_KINDS = ['leader-elected']
   /** Matches event texts that already start with a node address. */
   const STARTS_WITH_ADDRESS = /^\S+:\d+ /
-  const CLUSTER_WIDE = /^(slots|job|the cluster|as of) /
+  const CLUSTER_WIDE = /^(slots|migration|the cluster|as of) /
   /** Matches a shard ID prefix, which is displayed as the shard's letter. */
   const SHARD = /(shard |from shard \S+ to )([0-9a-f]{8})\b/g
 
