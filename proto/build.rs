@@ -2,7 +2,7 @@
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     const FILES: [&str; 4] =
-        ["proto/raft.proto", "proto/admin.proto", "proto/messages.proto", "proto/migration.proto"];
+        ["proto/raft.proto", "proto/admin.proto", "proto/pubsub.proto", "proto/migration.proto"];
     for file in FILES {
         println!("cargo::rerun-if-changed={file}");
     }

@@ -21,18 +21,18 @@ use tokio::time::{Instant, sleep};
 use crate::{
     args::{Backup, BackupCommand, VerifyBackup},
     cluster_config::ClusterConfig,
+    connection::{Connection, ReplyExt},
+    diagnostics::{self, ClusterStatus},
     endpoint::Endpoint,
-    failure::{Failure, CliResult},
-    manifest::{CONFIG_NAME, CRC64, Manifest, ShardFile, create_private, checksum_error},
-    output::{print_line, eprint_line},
+    failure::{CliResult, Failure},
+    manifest::{CONFIG_NAME, CRC64, Manifest, ShardFile, checksum_error, create_private},
+    output::{eprint_line, print_line},
     ownership::{Source, resolve},
     pitr,
     progress::Progress,
     restore_plan::{VerifiedBackup, inspect, slots_from},
-    diagnostics::{self, ClusterStatus},
     table::{format_bytes, pluralize},
     view::{Member, Role, SLOT_COUNT, Shard, format_slots, to_ranges},
-    connection::{Connection, ReplyExt},
 };
 
 /// A backup starts over until this long after its first failure, and at least [`ATTEMPTS_MIN`] times.
@@ -117,7 +117,8 @@ async fn attempt(
 ) -> CliResult<(Manifest, Vec<u8>)> {
     let shards = &status.view.shards;
     progress.step(format!("taking snapshots of {}", pluralize(shards.len() as u64, "shard")));
-    let outcomes = join_all(shards.iter().map(|shard| take_snapshot(status, shard, password))).await;
+    let outcomes =
+        join_all(shards.iter().map(|shard| take_snapshot(status, shard, password))).await;
     let mut snapshots = Vec::new();
     for (shard, outcome) in shards.iter().zip(outcomes) {
         match outcome {
@@ -179,7 +180,9 @@ async fn verify(args: &VerifyBackup) -> CliResult {
         }));
     } else {
         let files = pluralize(files as u64, "file");
-        print_line(format_args!("ok: {files} with valid checksums, all {SLOT_COUNT} slots covered"));
+        print_line(format_args!(
+            "ok: {files} with valid checksums, all {SLOT_COUNT} slots covered"
+        ));
     }
     Ok(())
 }
@@ -206,10 +209,16 @@ fn write_error(path: &Path, error: &std::io::Error) -> Failure {
 }
 
 /// Takes a snapshot of a shard on a follower, or on the leader if no follower can.
-pub async fn take_snapshot(status: &ClusterStatus, shard: &Shard, password: Option<&str>) -> CliResult<RemoteSnapshot> {
+pub async fn take_snapshot(
+    status: &ClusterStatus,
+    shard: &Shard,
+    password: Option<&str>,
+) -> CliResult<RemoteSnapshot> {
     let leader = shard.leader().ok_or_else(|| {
         let slots = format_slots(&shard.slots);
-        Failure::refused(format!("the shard with slots {slots} has no leader; see `cluster-cli check`"))
+        Failure::refused(format!(
+            "the shard with slots {slots} has no leader; see `cluster-cli check`"
+        ))
     })?;
     let mut node = Connection::open(&leader.endpoint(), password).await?;
     let info = node.call(&["CLUSTER", "BACKUPINFO"]).await?;
@@ -219,7 +228,8 @@ pub async fn take_snapshot(status: &ClusterStatus, shard: &Shard, password: Opti
         Failure::refused(format!("{} sent a malformed reply to CLUSTER BACKUPINFO", leader.address))
     })?;
     let is_reachable = |id: &str| status.node(id).is_some_and(|answer| answer.report.is_ok());
-    let followers = shard.members.iter().filter(|it| it.role == Role::Follower && is_reachable(&it.id));
+    let followers =
+        shard.members.iter().filter(|it| it.role == Role::Follower && is_reachable(&it.id));
     let mut outcome = None;
     for member in followers.chain([leader]) {
         match take_snapshot_on(&member.endpoint(), shard, offset, password).await {

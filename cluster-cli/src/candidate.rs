@@ -10,14 +10,14 @@ use tokio::time::{Instant, sleep};
 
 use crate::{
     address::Address,
+    connection::{Connection, ReplyExt},
+    diagnostics::{Fields, key_count, parse_info},
     endpoint::Endpoint,
-    failure::{Code, Failure, CliResult},
+    failure::{CliResult, Code, Failure},
     plan::Candidate,
-    diagnostics::{Fields, parse_info, key_count},
     table::pluralize,
     tls,
     view::View,
-    connection::{Connection, ReplyExt},
 };
 
 const BUS_PORT_OFFSET: u16 = 10_000;
@@ -160,7 +160,9 @@ pub async fn inspect_all(nodes: &[Endpoint], password: Option<&str>) -> CliResul
     // The cluster ID of a node changes when it joins, so each attempt starts from the address.
     let ask = |node: &Endpoint| {
         let address = node.address().clone();
-        while_restarting(async move || inspect_node(&Endpoint::seed(address.clone()), password).await)
+        while_restarting(async move || {
+            inspect_node(&Endpoint::seed(address.clone()), password).await
+        })
     };
     try_join_all(nodes.iter().map(ask)).await
 }
@@ -232,7 +234,8 @@ fn unique_ids(new_nodes: &[NewNode]) -> CliResult<BTreeMap<String, &Address>> {
 
 fn classify(new_nodes: &[NewNode]) -> CliResult<InitialState> {
     let ids = unique_ids(new_nodes)?;
-    let members: Vec<&NewNode> = new_nodes.iter().filter(|new_node| new_node.has_joined()).collect();
+    let members: Vec<&NewNode> =
+        new_nodes.iter().filter(|new_node| new_node.has_joined()).collect();
     for new_node in &members {
         let peers: BTreeSet<&str> = new_node.view.members().map(|peer| peer.id.as_str()).collect();
         if !ids.keys().map(String::as_str).eq(peers.iter().copied()) {
@@ -271,9 +274,9 @@ fn classify(new_nodes: &[NewNode]) -> CliResult<InitialState> {
 pub async fn inspect_node(address: &Endpoint, password: Option<&str>) -> CliResult<NewNode> {
     let mut node = Connection::open(address, password).await?;
     let id = node.call(&["CLUSTER", "MYID"]).await?.text().unwrap_or_default();
-    let id: NodeId = id.parse().map_err(|_| {
-        Failure::refused(format!("{address} returned an invalid node ID: {id:?}"))
-    })?;
+    let id: NodeId = id
+        .parse()
+        .map_err(|_| Failure::refused(format!("{address} returned an invalid node ID: {id:?}")))?;
     let view = node.view().await?;
     let info = parse_info(&node.call(&["CLUSTER", "INFO"]).await?);
     let join_state = JoinState::from_info(&info);
@@ -291,7 +294,10 @@ pub async fn inspect_node(address: &Endpoint, password: Option<&str>) -> CliResu
 
 /// Returns the address to record for a node: its `cluster-announce-*` settings, falling back to the
 /// address at which it was contacted.
-fn announced_address(contacted_at: &Address, settings: &BTreeMap<String, String>) -> CliResult<Place> {
+fn announced_address(
+    contacted_at: &Address,
+    settings: &BTreeMap<String, String>,
+) -> CliResult<Place> {
     let text = |name: &str| settings.get(name).filter(|value| !value.is_empty()).cloned();
     let port = |name: &str| text(name)?.parse().ok().filter(|port| *port != 0);
     let found = |by_tls: bool| (by_tls == tls::is_on()).then_some(contacted_at.port);
@@ -352,7 +358,8 @@ mod tests {
         view.shards.truncate(1);
         view.shards[0].members.truncate(1);
         view.shards[0].members[0].id = id.to_string();
-        let place = announced_address(&address, &BTreeMap::new()).expect("there is room for a bus port");
+        let place =
+            announced_address(&address, &BTreeMap::new()).expect("there is room for a bus port");
         let (candidate, zone) = (Candidate { id, address: place }, String::new());
         NewNode { address, candidate, zone, key_count: 0, view, join_state: JoinState::Standalone }
     }
@@ -403,7 +410,9 @@ mod tests {
         assert!(rejection(&part).contains("already belongs to a cluster of 3 nodes"));
         let mut half = clustered(&[1, 2]);
         half[1] = standalone(2);
-        assert!(matches!(classify(&half), Ok(InitialState::Partial { missing, .. }) if missing.len() == 1));
+        assert!(
+            matches!(classify(&half), Ok(InitialState::Partial { missing, .. }) if missing.len() == 1)
+        );
     }
 
     #[test]
@@ -422,7 +431,10 @@ mod tests {
             ("cluster-port", "3"),
         ]);
         let announced = announced.expect("it fits");
-        assert_eq!((announced.host.as_str(), announced.port, announced.bus_port), ("192.0.2.1", 1, 2));
+        assert_eq!(
+            (announced.host.as_str(), announced.port, announced.bus_port),
+            ("192.0.2.1", 1, 2)
+        );
         let high = Address::new("10.0.0.1", 60000);
         assert!(announced_address(&high, &BTreeMap::new()).is_err());
     }

@@ -5,12 +5,12 @@ use serde_json::json;
 
 use crate::{
     args::Target,
-    failure::{Code, Failure, CliResult},
-    findings::{Finding, Severity, accepts_changes, diagnose, check_jobs, sort, worst_severity},
+    diagnostics::{self, ClusterStatus},
+    failure::{CliResult, Code, Failure},
+    findings::{Finding, Severity, accepts_changes, check_jobs, diagnose, sort, worst_severity},
     jobs::job::list_or_empty,
     output::{print_line, print_text},
     status::summary_line,
-    diagnostics::{self, ClusterStatus},
     table::{pluralize, wrap_text},
 };
 
@@ -19,7 +19,8 @@ const WIDTH: usize = 80;
 
 /// Runs `check`.
 pub async fn check(args: &Target) -> CliResult {
-    let status = diagnostics::collect_confirmed(&args.node, args.access.password.as_deref()).await?;
+    let status =
+        diagnostics::collect_confirmed(&args.node, args.access.password.as_deref()).await?;
     let findings = diagnose(&status);
     if args.output.json {
         print_json(&status, &findings);
@@ -40,14 +41,21 @@ pub async fn doctor(args: &Target) -> CliResult {
     let status = diagnostics::collect_confirmed(&args.node, password).await?;
     let mut findings = diagnose(&status);
     if accepts_changes(&status) {
-        findings.extend(check_jobs(&list_or_empty(&args.node, password).await, &status.contact_address()));
+        findings.extend(check_jobs(
+            &list_or_empty(&args.node, password).await,
+            &status.contact_address(),
+        ));
     }
     sort(&mut findings);
     if args.output.json {
         print_json(&status, &findings);
     } else {
         let is_healthy = worst_severity(&findings).is_none();
-        print_line(if is_healthy { healthy_summary(&status) } else { summary_line(&status, &findings) });
+        print_line(if is_healthy {
+            healthy_summary(&status)
+        } else {
+            summary_line(&status, &findings)
+        });
         print_text(explain(&findings));
     }
     exit_status(&findings)
@@ -110,7 +118,7 @@ fn explain(findings: &[Finding]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::diagnostics::fixture::{status_from_view, healthy_view};
+    use crate::diagnostics::fixture::{healthy_view, status_from_view};
 
     #[test]
     fn explanation_includes_suggested_command() {

@@ -10,11 +10,11 @@ use tokio::time::{Instant, sleep};
 
 use crate::{
     address::Address,
-    endpoint::Endpoint,
-    failure::{Code, CliResult},
-    diagnostics::{self, ClusterStatus},
-    view::View,
     connection::{Connection, is_transient, is_unknown_command, reply_error},
+    diagnostics::{self, ClusterStatus},
+    endpoint::Endpoint,
+    failure::{CliResult, Code},
+    view::View,
 };
 
 /// Long enough for an election in a shard or in the topology group.

@@ -19,12 +19,12 @@ use quoris_resp::Reply;
 use tokio::time::{Instant, sleep};
 
 use crate::{
-    endpoint::Endpoint,
-    failure::{Failure, CliResult},
-    output::eprint_line,
-    diagnostics::{ClusterStatus, info_number},
-    view::Role,
     connection::{Connection, ReplyExt as _},
+    diagnostics::{ClusterStatus, info_number},
+    endpoint::Endpoint,
+    failure::{CliResult, Failure},
+    output::eprint_line,
+    view::Role,
     writer::{Request, Writer},
 };
 
@@ -155,7 +155,9 @@ impl ClusterConfig {
         let mut changed = 0;
         for (name, value) in &self.settings {
             if !lookup(name).is_some_and(quoris_config::Directive::is_backed_up) {
-                eprint_line(format_args!("setting {name} was not restored: this release cannot set it"));
+                eprint_line(format_args!(
+                    "setting {name} was not restored: this release cannot set it"
+                ));
                 continue;
             }
             let deadline = Instant::now() + SETTING_TIMEOUT;
@@ -223,7 +225,9 @@ async fn restore_setting(
         }
         if current != default {
             let current = current.unwrap_or_default();
-            eprint_line(format_args!("setting {name} {value} was not restored: {endpoint} has {current}"));
+            eprint_line(format_args!(
+                "setting {name} {value} was not restored: {endpoint} has {current}"
+            ));
             return Ok(());
         }
         outdated.push(node);

@@ -15,12 +15,12 @@ use crate::{
     address::Address,
     args::{ClusterTarget, ConfigCommand, ConfigGet, ConfigSet},
     confirm::confirm,
-    failure::{Failure, CliResult},
-    output::{print_line, print_text, eprint_line},
-    diagnostics::fetch_report,
-    table::{pluralize, format_table},
-    view::Role,
     connection::{Connection, ReplyExt, reply_error},
+    diagnostics::fetch_report,
+    failure::{CliResult, Failure},
+    output::{eprint_line, print_line, print_text},
+    table::{format_table, pluralize},
+    view::Role,
 };
 
 /// How long a follower may take to apply a setting that was changed on its leader.
@@ -59,7 +59,9 @@ impl Node {
             let reply = self.connection.call_raw(&command).await?;
             match reply.as_error() {
                 None => return Ok(()),
-                Some(_) if !self.is_leader && Instant::now() < deadline => sleep(POLL_INTERVAL).await,
+                Some(_) if !self.is_leader && Instant::now() < deadline => {
+                    sleep(POLL_INTERVAL).await
+                }
                 Some(text) => return Err(reply_error(&self.address, &command, text)),
             }
         }
@@ -143,7 +145,8 @@ async fn set(args: &ConfigSet) -> CliResult {
         before.push(node.values(&names).await?);
     }
     let count = pluralize(nodes.len() as u64, "node");
-    let settings: Vec<String> = shown.iter().map(|(name, value)| format!("{name} {value}")).collect();
+    let settings: Vec<String> =
+        shown.iter().map(|(name, value)| format!("{name} {value}")).collect();
     let settings = settings.join(", ");
     if args.consent.dry_run {
         print_line(format_args!("would set {settings} on {count}"));

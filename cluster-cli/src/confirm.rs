@@ -3,7 +3,7 @@
 use std::io::{BufRead, IsTerminal};
 
 use crate::{
-    failure::{Failure, CliResult},
+    failure::{CliResult, Failure},
     output::eprint_line,
 };
 

@@ -15,14 +15,14 @@ use tokio::{
     time::timeout,
 };
 
-pub use quoris_survey::reply::ReplyExt;
+pub use quoris_diagnostics::reply::ReplyExt;
 
 use crate::{
     address::Address,
+    diagnostics::{info_number, parse_info},
     endpoint::{Endpoint, Identity},
-    failure::{Failure, CliResult},
+    failure::{CliResult, Failure},
     login::Credentials,
-    diagnostics::{parse_info, info_number},
     tls::{self, Stream},
     view::View,
 };
@@ -146,7 +146,11 @@ impl Connection {
 
     /// Like [`Connection::call`], with a custom timeout. Resets the timeout to the default
     /// afterwards.
-    pub async fn call_with_timeout(&mut self, command: &[&str], reply_timeout: Duration) -> CliResult<Reply> {
+    pub async fn call_with_timeout(
+        &mut self,
+        command: &[&str],
+        reply_timeout: Duration,
+    ) -> CliResult<Reply> {
         self.reply_timeout = reply_timeout;
         let outcome = self.call(command).await;
         self.reply_timeout = DEFAULT_TIMEOUT;
@@ -328,7 +332,8 @@ mod tests {
     async fn error_includes_node_text() {
         let failure = ping_with_reply(b"-ERR no such thing\r\n").await.expect_err("an error");
         assert!(failure.to_string().ends_with("refused PING: ERR no such thing"), "{failure}");
-        let failure = ping_with_reply(b"-NOAUTH Authentication required.\r\n").await.expect_err("an error");
+        let failure =
+            ping_with_reply(b"-NOAUTH Authentication required.\r\n").await.expect_err("an error");
         assert!(failure.to_string().contains("--password"), "{failure}");
     }
 

@@ -19,20 +19,20 @@ use tokio::time::{Instant, sleep};
 
 use crate::{
     args::Create,
+    candidate::{InitialState, NewNode, inspect, inspect_all},
     check::require_healthy,
     client::Client,
     confirm::confirm,
+    connection::{Connection, ReplyExt},
+    diagnostics,
     endpoint::Endpoint,
-    failure::{Code, Failure, CliResult},
+    failure::{CliResult, Code, Failure},
     hosts,
     membership::join::{JoinTarget, deliver_plan},
-    output::{print_line, print_text, eprint_line},
+    output::{eprint_line, print_line, print_text},
     plan::{self, random_bytes},
     progress::Progress,
-    candidate::{InitialState, NewNode, inspect_all, inspect},
-    diagnostics,
     table::pluralize,
-    connection::{Connection, ReplyExt},
 };
 
 /// Allows for the node to finish its in-flight writes first.
@@ -157,7 +157,9 @@ fn print_result(args: &Create, formed: Formed, plan: Option<&Plan>) {
         print_line(json!({ "formed": formed == Formed::Now, "cluster_id": cluster_id }));
     } else {
         match formed {
-            Formed::Now => print_line(format_args!("formed; to inspect the cluster, run: cluster-cli status {first}")),
+            Formed::Now => print_line(format_args!(
+                "formed; to inspect the cluster, run: cluster-cli status {first}"
+            )),
             Formed::Already => {
                 print_line("these nodes already form one cluster; nothing was changed");
             }
@@ -205,7 +207,8 @@ async fn send_plan(node: &Endpoint, password: Option<&str>, plan: &Plan) -> CliR
     let mut connection = Connection::open(node, password).await?;
     let key = fetch_plan_key(&mut connection).await?;
     let sealed = plan.sealed(&key, random_bytes()?);
-    let sealed = sealed.ok_or_else(|| Failure::refused(format!("{node} returned an invalid plan key: {key}")))?;
+    let sealed = sealed
+        .ok_or_else(|| Failure::refused(format!("{node} returned an invalid plan key: {key}")))?;
     send_sealed_plan(&mut connection, &sealed).await
 }
 

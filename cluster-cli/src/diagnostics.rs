@@ -5,18 +5,18 @@
 use std::collections::BTreeMap;
 
 use futures::future::join_all;
-use quoris_survey::COMMANDS;
-pub use quoris_survey::status::*;
+use quoris_diagnostics::COMMANDS;
+pub use quoris_diagnostics::status::*;
 use tokio::time::{Duration, Instant, sleep};
 
 use crate::{
     address::Address,
+    connection::Connection,
     endpoint::Endpoint,
     failure::CliResult,
     findings::{diagnose, worst_severity},
     tls,
     view::Member,
-    connection::Connection,
 };
 
 const CONFIRM_DELAY: Duration = Duration::from_millis(300);
@@ -28,7 +28,8 @@ pub async fn collect(seed: &Endpoint, password: Option<&str>) -> CliResult<Clust
     let mut reports: BTreeMap<String, Result<NodeReport, String>> = BTreeMap::new();
     let others: Vec<&Member> =
         first.view.members().filter(|member| member.id != first.id).collect();
-    let requested = others.iter().map(async |member| fetch_report(&member.endpoint(), password).await);
+    let requested =
+        others.iter().map(async |member| fetch_report(&member.endpoint(), password).await);
     for (member, outcome) in others.iter().zip(join_all(requested).await) {
         reports.insert(member.id.clone(), outcome.map_err(|failure| failure.to_string()));
     }
@@ -39,9 +40,13 @@ pub async fn collect(seed: &Endpoint, password: Option<&str>) -> CliResult<Clust
 
 /// Like [`collect`], but tries a second time if all nodes respond and the cluster is not healthy: a
 /// leader transfer or a topology change in progress looks like a fault for a few milliseconds.
-pub async fn collect_confirmed(seed: &Endpoint, password: Option<&str>) -> CliResult<ClusterStatus> {
+pub async fn collect_confirmed(
+    seed: &Endpoint,
+    password: Option<&str>,
+) -> CliResult<ClusterStatus> {
     let status = collect(seed, password).await?;
-    if worst_severity(&diagnose(&status)).is_none() || status.reports().count() < status.nodes.len() {
+    if worst_severity(&diagnose(&status)).is_none() || status.reports().count() < status.nodes.len()
+    {
         return Ok(status);
     }
     sleep(CONFIRM_DELAY).await;

@@ -1,19 +1,19 @@
 //! `cluster-cli drain`: moves all leadership off a node, so that its machine can be taken down
 //! without a failover.
 
-use quoris_survey::health::GroupHealth;
+use quoris_diagnostics::health::GroupHealth;
 use serde_json::json;
 use tokio::time::{Duration, Instant, sleep};
 
 use crate::{
     args::Drain,
     confirm::confirm,
+    connection::Connection,
+    diagnostics::fetch_report,
     endpoint::Endpoint,
-    failure::{Failure, CliResult},
+    failure::{CliResult, Failure},
     output::print_line,
     progress::Progress,
-    diagnostics::fetch_report,
-    connection::Connection,
 };
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);

@@ -10,13 +10,13 @@ use crate::{
     address::Address,
     args::Failover,
     confirm::confirm,
+    connection::Connection,
+    diagnostics::{NodeReport, fetch_report},
     endpoint::Endpoint,
-    failure::{Failure, CliResult},
+    failure::{CliResult, Failure},
     output::print_line,
     progress::Progress,
-    diagnostics::{NodeReport, fetch_report},
     view::{Shard, format_slots},
-    connection::Connection,
 };
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -37,7 +37,9 @@ pub async fn run(args: &Failover) -> CliResult {
     let from = old_leader.as_ref().map_or("(no leader)".into(), Address::to_string);
     if args.consent.dry_run {
         if args.output.json {
-            print_line(json!({ "would_lead": args.node, "leader": old_leader, "slots": shard.slots }));
+            print_line(
+                json!({ "would_lead": args.node, "leader": old_leader, "slots": shard.slots }),
+            );
             return Ok(());
         }
         print_line(format_args!(
@@ -86,7 +88,5 @@ async fn wait_until_leader(target: &Endpoint, args: &Failover) -> CliResult {
 fn shard_of<'a>(report: &'a NodeReport, node: &Address) -> CliResult<&'a Shard> {
     let holds_it = |shard: &&Shard| shard.members.iter().any(|member| member.id == report.id);
     let found = report.view.shards.iter().find(holds_it);
-    found.ok_or_else(|| {
-        Failure::refused(format!("{node} is not a member of any shard yet"))
-    })
+    found.ok_or_else(|| Failure::refused(format!("{node} is not a member of any shard yet")))
 }

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use quoris_survey::MalformedReply;
+use quoris_diagnostics::MalformedReply;
 
 /// The exit codes listed in `cluster-cli --help`. Code 2 is clap's usage error.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -7,14 +7,16 @@
 use futures::future::try_join_all;
 
 use crate::{
-    address::Address, endpoint::Endpoint, failure::CliResult, candidate::while_restarting,
-    diagnostics::parse_info, connection::Connection,
+    address::Address, candidate::while_restarting, connection::Connection, diagnostics::parse_info,
+    endpoint::Endpoint, failure::CliResult,
 };
 
 /// Returns the named nodes, each followed by the other nodes of its process that were not named.
 pub async fn expand(named: &[Endpoint], password: Option<&str>) -> CliResult<Vec<Endpoint>> {
     let siblings = try_join_all(
-        named.iter().map(|node| while_restarting(async move || query_siblings(node, password).await)),
+        named
+            .iter()
+            .map(|node| while_restarting(async move || query_siblings(node, password).await)),
     )
     .await?;
     let named: Vec<Address> = named.iter().map(|node| node.address().clone()).collect();
@@ -67,7 +69,11 @@ mod tests {
     fn siblings_use_same_port_offset() {
         let node = &at(&[7001])[0];
         assert_eq!(sibling_addresses(node, 7001, (7000, 7002)), at(&[7000, 7002]));
-        assert_eq!(sibling_addresses(node, 6380, (6379, 6381)), at(&[7000, 7002]), "published ports");
+        assert_eq!(
+            sibling_addresses(node, 6380, (6379, 6381)),
+            at(&[7000, 7002]),
+            "published ports"
+        );
         assert!(sibling_addresses(&at(&[65535])[0], 6379, (6379, 6380)).is_empty());
     }
 

@@ -26,7 +26,10 @@ pub struct Credentials {
 impl Credentials {
     /// Returns the credentials for Quoris nodes.
     pub fn for_cluster(password: Option<&str>) -> Credentials {
-        Credentials { side: Side::Cluster, ..Credentials::new(USER.get().map(String::as_str), password) }
+        Credentials {
+            side: Side::Cluster,
+            ..Credentials::new(USER.get().map(String::as_str), password)
+        }
     }
 
     /// Returns credentials for an external Redis or Valkey server.

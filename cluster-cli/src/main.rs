@@ -8,13 +8,16 @@
 
 mod args;
 mod backup;
+mod candidate;
 mod check;
 mod client;
 mod cluster_config;
 mod config;
 mod confirm;
+mod connection;
 mod create;
 mod demo;
+mod diagnostics;
 mod drain;
 mod failover;
 mod failure;
@@ -23,19 +26,18 @@ mod import;
 mod jobs;
 mod log;
 mod login;
+mod man_pages;
 mod manifest;
 mod membership;
 mod naming;
 mod operate;
 mod output;
 mod ownership;
-mod man_pages;
-mod pitr;
 mod ping;
+mod pitr;
 mod plan;
 mod program;
 mod progress;
-mod candidate;
 mod repair;
 mod reshard;
 mod restore;
@@ -45,16 +47,14 @@ mod selection;
 mod slot_map;
 mod status;
 mod stop;
-mod diagnostics;
 mod tls;
 mod top;
-mod connection;
 mod writer;
 
 use std::process::ExitCode;
 
 use clap::Parser;
-use quoris_survey::{address, endpoint, findings, table, view};
+use quoris_diagnostics::{address, endpoint, findings, table, view};
 use rustix::fs::Mode;
 
 use crate::{

@@ -8,7 +8,7 @@ use clap_mangen::Man;
 
 use crate::{
     args::Cli,
-    failure::{Failure, CliResult},
+    failure::{CliResult, Failure},
     output::{print_line, print_text},
 };
 

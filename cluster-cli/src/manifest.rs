@@ -12,7 +12,7 @@ use crc::{CRC_64_REDIS, Crc, Table};
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    failure::{Failure, CliResult},
+    failure::{CliResult, Failure},
     view::SLOT_COUNT,
 };
 

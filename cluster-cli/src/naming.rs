@@ -1,10 +1,10 @@
 //! Resolves the shard and node names given on the command line.
 
-pub use quoris_survey::naming::{shard_letter, short_id};
+pub use quoris_diagnostics::naming::{shard_letter, short_id};
 
 use crate::{
     address::Address,
-    failure::{Failure, CliResult},
+    failure::{CliResult, Failure},
     view::{Member, Shard, View},
 };
 

@@ -151,8 +151,12 @@ fn serving(histories: &[SlotHistory], slot: usize, must_be_complete: bool) -> Op
 
 fn sealed(histories: &[SlotHistory], shard: usize, slot: usize) -> Option<(&Attempt, Source)> {
     match &histories[shard].slots[slot] {
-        SlotState::Sealed(attempt) => Some((attempt, Source { shard, index: histories[shard].index })),
-        SlotState::HandedOver { attempt, index } => Some((attempt, Source { shard, index: *index })),
+        SlotState::Sealed(attempt) => {
+            Some((attempt, Source { shard, index: histories[shard].index }))
+        }
+        SlotState::HandedOver { attempt, index } => {
+            Some((attempt, Source { shard, index: *index }))
+        }
         SlotState::Absent | SlotState::Served(_) => None,
     }
 }

@@ -3,9 +3,9 @@
 
 use crate::{
     address::Address,
-    failure::{Failure, CliResult},
-    output::print_line,
     connection::Connection,
+    failure::{CliResult, Failure},
+    output::print_line,
 };
 
 pub async fn run(node: &Address, password: Option<&str>) -> CliResult {

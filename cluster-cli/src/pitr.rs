@@ -24,7 +24,7 @@ use tokio::{
 use crate::{
     args::PointInTime,
     cluster_config::ClusterConfig,
-    failure::{Failure, CliResult},
+    failure::{CliResult, Failure},
     ownership::{SlotHistory, Source, resolve},
     program::node_binary,
     progress::Progress,
@@ -269,7 +269,12 @@ impl Recovery<'_> {
     }
 
     /// Names the uncovered slots, and the problem of each shard that is known to have had some.
-    fn explain(&self, uncovered: &[SlotRange], shards: &[Shard], histories: &[SlotHistory]) -> String {
+    fn explain(
+        &self,
+        uncovered: &[SlotRange],
+        shards: &[Shard],
+        histories: &[SlotHistory],
+    ) -> String {
         let slots = || uncovered.iter().flat_map(|(first, last)| *first..=*last).map(usize::from);
         let mut reasons = Vec::new();
         for (shard, history) in shards.iter().zip(histories) {

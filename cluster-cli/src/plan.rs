@@ -10,7 +10,7 @@ use rand::{TryRngCore, rngs::OsRng};
 
 use crate::{
     address::Address,
-    failure::{Failure, CliResult},
+    failure::{CliResult, Failure},
     table::format_table,
     view::format_slots,
 };
@@ -72,8 +72,10 @@ pub fn warnings(plan: &Plan) -> BTreeSet<String> {
     let warnings = plan.validate().expect("the planner checked it");
     let text = |warning: PlanWarning| match warning {
         PlanWarning::HostHoldsMajority { host, .. } => {
-            format!("some shards have a quorum of their nodes on host {host} and become unavailable \
-             if it fails")
+            format!(
+                "some shards have a quorum of their nodes on host {host} and become unavailable \
+             if it fails"
+            )
         }
         PlanWarning::EvenShard { .. } => warning.to_string(),
     };

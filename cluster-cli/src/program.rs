@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use crate::failure::{Failure, CliResult};
+use crate::failure::{CliResult, Failure};
 
 /// Returns `named` or, by default, the `quoris-node` next to this executable.
 pub fn node_binary(named: Option<&Path>) -> CliResult<PathBuf> {

@@ -21,13 +21,13 @@ use serde_json::json;
 use crate::{
     args::Repair,
     backup::take_snapshot,
-    failure::{Failure, CliResult},
+    connection::Connection,
+    diagnostics,
+    failure::{CliResult, Failure},
     output::print_line,
     progress::Progress,
-    diagnostics,
     table::format_bytes,
     view::Shard,
-    connection::Connection,
 };
 
 pub async fn run(args: &Repair) -> CliResult {
@@ -94,7 +94,9 @@ fn accept_loss(disk: &dyn Disk, data: &DataDir, args: &Repair) -> CliResult {
     if args.output.json {
         print_line(json!({ "accepts_loss": true }));
     } else {
-        print_line("at its next start the node votes with the state it has left; writes may be lost");
+        print_line(
+            "at its next start the node votes with the state it has left; writes may be lost",
+        );
     }
     Ok(())
 }

@@ -18,18 +18,18 @@ use crate::{
     args::Restore,
     backup::OLD_FORMAT,
     confirm::confirm,
-    failure::{Code, Failure, CliResult},
+    connection::{Connection, ReplyExt},
+    diagnostics::{self, ClusterStatus, info_number},
+    failure::{CliResult, Code, Failure},
     log::now_ms,
     login::Credentials,
-    output::{print_line, eprint_line},
+    output::{eprint_line, print_line},
     pitr,
     progress::Progress,
     restore_plan::{Part, Plan, VerifiedBackup},
     selection::{DbKey, Selection},
-    diagnostics::{self, ClusterStatus, info_number},
     table::{format_bytes, pluralize},
     view::{SLOT_COUNT, SlotRange, format_slots},
-    connection::{Connection, ReplyExt},
     writer::{BATCH_TIMEOUT, Request, Writer},
 };
 
@@ -62,7 +62,8 @@ pub async fn run(args: &Restore) -> CliResult {
     };
     check_target(&before, args.replace, args.yes)?;
 
-    let mut target = Writer::new(&args.node, Credentials::for_cluster(password), before.view.clone());
+    let mut target =
+        Writer::new(&args.node, Credentials::for_cluster(password), before.view.clone());
     let keys = load_parts(&plan.parts, &args.selection, &mut target, &mut progress).await?;
     let evictions = check_evictions(&before, &mut target).await;
     progress.finish();
@@ -91,7 +92,8 @@ pub async fn run(args: &Restore) -> CliResult {
             pluralize(files as u64, "file")
         ));
     }
-    plan.missing.map_or(Ok(()), |reason| Err(Failure::unfinished(format!("partial restore: {reason}"))))
+    plan.missing
+        .map_or(Ok(()), |reason| Err(Failure::unfinished(format!("partial restore: {reason}"))))
 }
 
 /// Verifies all input before anything is written.
@@ -116,7 +118,9 @@ async fn check_databases(plan: &Plan, selection: &Selection, node: &mut Connecti
     let databases = plan.parts.iter().flat_map(|part| &part.preamble.databases);
     let highest = databases.map(|db| selection.database(*db)).max();
     // With a pattern, the keys of that database may not be wanted.
-    let Some(highest) = highest.filter(|db| *db > 0 && !selection.is_partial()) else { return Ok(()) };
+    let Some(highest) = highest.filter(|db| *db > 0 && !selection.is_partial()) else {
+        return Ok(());
+    };
     node.call(&["SELECT", &highest.to_string()]).await.map(drop).map_err(|failure| {
         Failure::refused(format!(
             "the backup has keys in database {highest}, but {failure}; raise `databases` or use \
@@ -127,12 +131,15 @@ async fn check_databases(plan: &Plan, selection: &Selection, node: &mut Connecti
 
 /// Fails if the target has evicted keys since `before`, because restored keys may be among them.
 async fn check_evictions(before: &ClusterStatus, target: &mut Writer) -> CliResult {
-    let has_limit = |report: &diagnostics::NodeReport| info_number(&report.server_info, "maxmemory") > Some(0_u64);
+    let has_limit = |report: &diagnostics::NodeReport| {
+        info_number(&report.server_info, "maxmemory") > Some(0_u64)
+    };
     if before.reports().any(has_limit) {
         sleep(EVICTION_DELAY).await;
     }
-    let evicted =
-        |report: &diagnostics::NodeReport| info_number(&report.server_info, "evicted_keys").unwrap_or(0_u64);
+    let evicted = |report: &diagnostics::NodeReport| {
+        info_number(&report.server_info, "evicted_keys").unwrap_or(0_u64)
+    };
     let after = target.cluster_status().await?;
     let newly_evicted = |report: &diagnostics::NodeReport| {
         let (old, new) = (before.report(&report.id).map_or(0, evicted), evicted(report));
@@ -237,7 +244,9 @@ pub fn check_target(status: &ClusterStatus, may_replace: bool, yes: bool) -> Cli
     let gaps = status.view.uncovered();
     if !gaps.is_empty() {
         let gaps = format_slots(&gaps);
-        return Err(Failure::refused(format!("no shard owns slots {gaps}; see `cluster-cli check`")));
+        return Err(Failure::refused(format!(
+            "no shard owns slots {gaps}; see `cluster-cli check`"
+        )));
     }
     let most = status.reports().map(|report| report.key_count).max().unwrap_or(0);
     if most == 0 {

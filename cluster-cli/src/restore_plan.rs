@@ -12,8 +12,8 @@ use tempfile::TempDir;
 
 use crate::{
     cluster_config::ClusterConfig,
-    failure::{Failure, CliResult},
-    manifest::{CONFIG_NAME, Manifest, ShardFile, crc64_hex, checksum_error, verify},
+    failure::{CliResult, Failure},
+    manifest::{CONFIG_NAME, Manifest, ShardFile, checksum_error, crc64_hex, verify},
     ownership::{SlotHistory, Source, best_effort, resolve},
     progress::Progress,
     view::{SLOT_COUNT, SlotRange, format_slots, to_ranges},

@@ -31,7 +31,8 @@ fn parse_mapping(text: &str) -> Result<(String, String), String> {
 
 fn parse_db_mapping(text: &str) -> Result<(u16, u16), String> {
     let (old, new) = parse_mapping(text)?;
-    let number = |text: &str| text.parse().map_err(|_| format!("{text:?} is not a database number"));
+    let number =
+        |text: &str| text.parse().map_err(|_| format!("{text:?} is not a database number"));
     Ok((number(&old)?, number(&new)?))
 }
 

@@ -16,8 +16,10 @@ pub fn cells(owners: &Owners, cell_slots: usize) -> Vec<Option<usize>> {
 
 /// Draws four rows of 4,096 slots, with one letter per 64 slots and `.` for unowned ones.
 pub fn draw(owners: &Owners) -> String {
-    let letters: Vec<char> =
-        cells(owners, CELL_SLOTS).into_iter().map(|owner| owner.map_or('.', shard_letter)).collect();
+    let letters: Vec<char> = cells(owners, CELL_SLOTS)
+        .into_iter()
+        .map(|owner| owner.map_or('.', shard_letter))
+        .collect();
     let row = |(index, row): (usize, &[char])| {
         let first = index * CELL_SLOTS * ROW_CELLS;
         format!("{first:>5}  {}\n", row.iter().collect::<String>())

@@ -1,9 +1,10 @@
 //! `cluster-cli status`: prints a summary of the cluster, a table of its nodes and the slot map.
 
-use quoris_survey::json::{status_json, health_label, leader_keys};
+use quoris_diagnostics::json::{health_label, leader_keys, status_json};
 
 use crate::{
     args::Target,
+    diagnostics::{self, ClusterStatus, MemberStatus},
     failure::CliResult,
     findings::{Finding, Severity, diagnose, worst_severity},
     jobs::{
@@ -13,8 +14,7 @@ use crate::{
     naming::shard_letter,
     output::{print_line, print_text},
     slot_map,
-    diagnostics::{self, MemberStatus, ClusterStatus},
-    table::{format_bytes, pluralize, format_count, format_table},
+    table::{format_bytes, format_count, format_table, pluralize},
     view::{Role, Shard, format_slots},
 };
 
@@ -43,7 +43,8 @@ pub fn format_status(status: &ClusterStatus, jobs: &[Job]) -> String {
         .enumerate()
         .flat_map(|(index, shard)| shard_rows(index, shard, status))
         .collect();
-    let mut text = summary_line(status, &findings) + "\n\n" + &format_table(&heading, &rows, &[5, 6, 7]);
+    let mut text =
+        summary_line(status, &findings) + "\n\n" + &format_table(&heading, &rows, &[5, 6, 7]);
     text.extend(["\nSLOTS  one letter per 64 slots\n", &slot_map::draw(&status.view.owners())]);
     if !jobs.is_empty() {
         text.extend(["\nmigrating: ", &summary(jobs), "; see `cluster-cli jobs`\n"]);
@@ -112,7 +113,7 @@ fn slots_of(shard: &Shard) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::diagnostics::fixture::{status_from_view, healthy_view};
+    use crate::diagnostics::fixture::{healthy_view, status_from_view};
 
     #[test]
     fn status_table_lists_roles_and_health() {

@@ -2,7 +2,7 @@
 
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
-use crate::failure::{Failure, CliResult};
+use crate::failure::{CliResult, Failure};
 
 /// Handlers for `SIGINT`, `SIGTERM` and `SIGHUP`.
 pub struct ShutdownSignals {

@@ -31,7 +31,7 @@ use tokio_rustls::{
 
 use crate::{
     args::{Side, TlsOptions},
-    failure::{Failure, CliResult},
+    failure::{CliResult, Failure},
 };
 
 /// The system trust store on Debian and most other distributions.
@@ -57,8 +57,9 @@ pub fn init(args: &TlsOptions) -> CliResult {
     #[expect(deprecated, reason = "the post-quantum provider needs much more C code")]
     let provider = Arc::new(ring::default_provider());
     let config = ClientConfig::builder_with_provider(Arc::clone(&provider));
-    let config =
-        config.with_safe_default_protocol_versions().expect("the provider supports the default protocol versions");
+    let config = config
+        .with_safe_default_protocol_versions()
+        .expect("the provider supports the default protocol versions");
     let verifier = Arc::new(build_verifier(args, &provider)?);
     let config = config.dangerous().with_custom_certificate_verifier(verifier);
     let config = match (&args.cert, &args.key) {

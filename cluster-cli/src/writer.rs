@@ -18,13 +18,13 @@ use tokio::time::{Instant, sleep};
 
 use crate::{
     args::Side,
+    connection::Connection,
+    diagnostics::{self, ClusterStatus},
     endpoint::Endpoint,
-    failure::{Failure, CliResult},
+    failure::{CliResult, Failure},
     login::Credentials,
     manifest::crc64_hex,
-    diagnostics::{self, ClusterStatus},
     view::{Member, Shard, View},
-    connection::Connection,
 };
 
 /// The timeout for one pipelined batch, which may contain large values.
@@ -46,7 +46,8 @@ const TRANSIENT: [&str; 12] = [
     "ERR outcome unknown",
     // Until a new leader has heard which release the other nodes run.
     "ERR This form of the command is available once",
-    "ERR it is not known whether", "ERR the outcome of the change of functions is unknown",
+    "ERR it is not known whether",
+    "ERR the outcome of the change of functions is unknown",
 ];
 
 /// Larger payloads are sent in chunks of this size. The request limits of a node are at least 1 MiB.
@@ -362,8 +363,13 @@ async fn send(
         Ok(replies) => replies,
         Err(problem) => return retry_all(address, batch, problem),
     };
-    let mut sent =
-        SendResult { address, link: Some(link), done: Vec::new(), to_retry: Vec::new(), problem: None };
+    let mut sent = SendResult {
+        address,
+        link: Some(link),
+        done: Vec::new(),
+        to_retry: Vec::new(),
+        problem: None,
+    };
     let mut batch = batch.into_iter();
     for (reply, is_select) in replies.into_iter().zip(is_select) {
         let text = reply.as_error();

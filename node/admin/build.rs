@@ -40,8 +40,11 @@ fn main() {
             writeln!(source, "    ({:?}, {kind:?}, include_bytes!({path:?})),", format!("/{name}"));
     }
     if files.is_empty() {
-        let _ =
-            writeln!(source, "    (\"/index.html\", {:?}, {PLACEHOLDER_PAGE:?}.as_bytes()),", CONTENT_TYPES[0].1);
+        let _ = writeln!(
+            source,
+            "    (\"/index.html\", {:?}, {PLACEHOLDER_PAGE:?}.as_bytes()),",
+            CONTENT_TYPES[0].1
+        );
     }
     source.push_str("];\n");
     let out = PathBuf::from(env::var("OUT_DIR").expect("cargo sets it"));

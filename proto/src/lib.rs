@@ -17,9 +17,9 @@ pub mod admin {
 }
 
 /// Pub/Sub messages and subscriptions.
-pub mod messages {
+pub mod pubsub {
     #![allow(missing_docs, clippy::all, clippy::pedantic, reason = "generated code")]
-    tonic::include_proto!("quoris.messages.v1");
+    tonic::include_proto!("quoris.pubsub.v1");
 }
 
 /// Slot migration between shards.

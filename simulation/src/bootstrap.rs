@@ -7,8 +7,8 @@ use quoris_resp::Reply;
 use quoris_topology::{Address, ClusterId, NodeId, Plan, PlanOptions, Secret, ShardId};
 
 use crate::client::query;
-use crate::random::Random;
 use crate::nodes::{BUS_PORT, PORT};
+use crate::random::Random;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 

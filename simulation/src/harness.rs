@@ -9,8 +9,8 @@ use quoris_resp::Reply;
 use turmoil::Sim;
 
 use crate::client::query;
-use crate::trace::Trace;
 use crate::nodes::{Nodes, PORT, SeedNodes};
+use crate::trace::Trace;
 
 /// The number of times an operator tries a command that fails transiently.
 const ATTEMPTS_MAX: usize = 12;
@@ -37,7 +37,13 @@ pub struct Operator {
 
 impl Harness {
     pub fn new(sim: Sim<'static>, nodes: Nodes) -> Harness {
-        Harness { sim, nodes, trace: Trace::default(), tasks_spawned: 0, tasks_running: Rc::default() }
+        Harness {
+            sim,
+            nodes,
+            trace: Trace::default(),
+            tasks_spawned: 0,
+            tasks_running: Rc::default(),
+        }
     }
 
     /// Adds a timestamped line to the trace.
@@ -105,7 +111,11 @@ impl Operator {
         self.send_with_retries(args, |attempt| seeds[attempt % seeds.len()].clone()).await
     }
 
-    async fn send_with_retries(&self, args: &[&str], address_for: impl Fn(usize) -> String) -> Option<Reply> {
+    async fn send_with_retries(
+        &self,
+        args: &[&str],
+        address_for: impl Fn(usize) -> String,
+    ) -> Option<Reply> {
         let mut last = String::new();
         for attempt in 0..ATTEMPTS_MAX {
             match query(&address_for(attempt), args, REQUEST_TIMEOUT).await {

@@ -159,7 +159,14 @@ impl History {
         let called = inner.clock;
         let key = key.to_owned();
         let completion = Completion::Unknown;
-        inner.operations.push(Operation { client, key, invocation, called, returned: u64::MAX, completion });
+        inner.operations.push(Operation {
+            client,
+            key,
+            invocation,
+            called,
+            returned: u64::MAX,
+            completion,
+        });
         PendingOperation(inner.operations.len() - 1)
     }
 

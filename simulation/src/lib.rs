@@ -27,21 +27,21 @@
 #[cfg(not(tokio_unstable))]
 compile_error!("build with --cfg tokio_unstable, as .cargo/config.toml of this repository does");
 
+mod bootstrap;
 mod client;
 mod corruption;
 mod faults;
-mod bootstrap;
+mod harness;
 pub mod history;
 pub mod invariants;
 mod machine;
+mod nodes;
 mod panics;
+pub mod profile;
 pub mod random;
 pub mod scenario;
-mod harness;
-pub mod profile;
 mod trace;
 mod transport;
 pub mod workload;
-mod nodes;
 
 pub use scenario::{Report, Scenario};

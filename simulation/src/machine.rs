@@ -12,20 +12,20 @@ use std::time::Duration;
 
 use quoris_config::Config;
 use quoris_consensus::{Durability, Offload, SyncerFactory};
+use quoris_env::event_log::NoopEventLog;
+use quoris_env::{Clock, Entropy, Env, Exit};
 use quoris_gateway::Gateway;
 use quoris_server::Node;
-use quoris_storage::{Compaction, DataDir, MemoryDisk, Syncer, PendingSync, open_meta};
-use quoris_world::event_log::NoopEventLog;
-use quoris_world::{Clock, Entropy, Exit, Env};
+use quoris_storage::{Compaction, DataDir, MemoryDisk, PendingSync, Syncer, open_meta};
 use tokio::sync::{Notify, mpsc};
 use tokio::task::spawn_local;
 use tokio::time::sleep;
 
 use crate::corruption::Corruption;
 use crate::faults::file_loss;
+use crate::nodes::{BUS_PORT, PORT};
 use crate::random::Random;
 use crate::transport::SimulatedTcp;
-use crate::nodes::{BUS_PORT, PORT};
 
 /// The wall clock time at the start of every run, in milliseconds since the Unix epoch.
 const START_TIME_MS: u64 = 1_700_000_000_000;
@@ -83,7 +83,9 @@ impl Machine {
         if self.has_lost_files.take() {
             file_loss::wipe(&self.disk);
         } else if self.disk.fault_count() == faults && !is_corrupt {
-            return Err(format!("{} exited although its disk is healthy: {reason}", self.name).into());
+            return Err(
+                format!("{} exited although its disk is healthy: {reason}", self.name).into()
+            );
         }
         *self.exit_reason.borrow_mut() = Some(reason);
         Ok(())
@@ -92,9 +94,8 @@ impl Machine {
     async fn run_node(&self, random: Random) -> Result<Exit, Box<dyn Error>> {
         let env = self.open_env(random)?;
         loop {
-            let node =
-                Node::start(config(&self.ip, self.appendfsync, self.timeout_ms.get()), &env)
-                    .await?;
+            let node = Node::start(config(&self.ip, self.appendfsync, self.timeout_ms.get()), &env)
+                .await?;
             self.has_lost_files.set(false);
             *self.running.borrow_mut() = Rc::downgrade(node.gateway());
             let running = Rc::downgrade(node.gateway());

@@ -47,10 +47,12 @@ struct Options {
 
 fn main() -> ExitCode {
     let options = Options::parse();
-    let failed = if options.seeds == 1 { run_single_seed(&options) } else { run_in_parallel(&options) };
+    let failed =
+        if options.seeds == 1 { run_single_seed(&options) } else { run_in_parallel(&options) };
     let Some(seed) = failed else { return ExitCode::SUCCESS };
     let profile = options.profile.as_ref().and_then(ValueEnum::to_possible_value);
-    let profile = profile.map(|profile| format!(" PROFILE={}", profile.get_name())).unwrap_or_default();
+    let profile =
+        profile.map(|profile| format!(" PROFILE={}", profile.get_name())).unwrap_or_default();
     println!("to replay: make sim SEEDS=1 FROM={seed}{profile}");
     ExitCode::FAILURE
 }

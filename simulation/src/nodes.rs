@@ -13,11 +13,11 @@ use quoris_topology::Topology;
 use turmoil::Sim;
 
 use crate::corruption::Corruption;
-use crate::invariants::slot_ownership::SlotOwnership;
 use crate::invariants::replica_equality::Replica;
+use crate::invariants::slot_ownership::SlotOwnership;
 use crate::machine::Machine;
-use crate::random::Random;
 use crate::profile::ClusterSpec;
+use crate::random::Random;
 
 /// The port that clients connect to on every node.
 pub const PORT: u16 = 7000;
@@ -260,7 +260,8 @@ impl Nodes {
     /// See [`SlotOwnership::observe`].
     pub fn report_ownership(&self, owners: &mut SlotOwnership) -> Result<(), String> {
         for (_, node) in self.members() {
-            let Some(index) = node.shard.try_group().and_then(|group| group.status().applied) else {
+            let Some(index) = node.shard.try_group().and_then(|group| group.status().applied)
+            else {
                 continue;
             };
             let Ok(engine) = node.shard.engine.try_borrow() else { continue };

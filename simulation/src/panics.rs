@@ -16,7 +16,8 @@ pub fn start_recording() {
         let previous_hook = panic::take_hook();
         panic::set_hook(Box::new(move |info| {
             // Keep the first panic, because later ones may be its consequences.
-            FIRST_PANIC.with_borrow_mut(|first| first.get_or_insert_with(|| info.to_string()).len());
+            FIRST_PANIC
+                .with_borrow_mut(|first| first.get_or_insert_with(|| info.to_string()).len());
             previous_hook(info);
         }));
     });

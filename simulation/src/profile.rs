@@ -7,7 +7,8 @@ use clap::ValueEnum;
 use quoris_shard::ENGINE_VERSION;
 
 use crate::faults::{
-    Fault, clocks, disks, leadership, network, file_loss, membership, migrations, crashes, upgrades, snapshots,
+    Fault, clocks, crashes, disks, file_loss, leadership, membership, migrations, network,
+    snapshots, upgrades,
 };
 use crate::random::Random;
 use crate::workload::Workload;
@@ -115,7 +116,9 @@ impl FaultProfile {
             FaultProfile::Outages | FaultProfile::Members | FaultProfile::Upgrades => OUTAGES,
             // Without fsync, acknowledged writes survive only while the leader stays up.
             FaultProfile::Unsynced => &[(1, crashes::crash_follower)],
-            FaultProfile::Losses => &[(4, file_loss::lose_files), (1, crashes::crash_all), (1, crashes::kill)],
+            FaultProfile::Losses => {
+                &[(4, file_loss::lose_files), (1, crashes::crash_all), (1, crashes::kill)]
+            }
             FaultProfile::Storage => &[
                 (2, disks::failing),
                 (1, disks::full),
@@ -178,7 +181,11 @@ impl FaultProfile {
     /// Returns the maximum number of events between two consecutive fault starts or ends.
     pub(crate) fn events_per_pause(self) -> u64 {
         match self {
-            FaultProfile::Outages | FaultProfile::Storage | FaultProfile::Clocks | FaultProfile::Unsynced | FaultProfile::Losses => 1,
+            FaultProfile::Outages
+            | FaultProfile::Storage
+            | FaultProfile::Clocks
+            | FaultProfile::Unsynced
+            | FaultProfile::Losses => 1,
             FaultProfile::Moves | FaultProfile::Members | FaultProfile::Upgrades => 2,
         }
     }

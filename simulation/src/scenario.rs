@@ -5,15 +5,15 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::rc::Rc;
 use std::time::Duration;
 
-use crate::faults::{self, Schedule, FaultEvent, migrations};
-use crate::history::History;
-use crate::invariants::slot_ownership::SlotOwnership;
-use crate::invariants::replica_equality;
-use crate::random::Random;
+use crate::faults::{self, FaultEvent, Schedule, migrations};
 use crate::harness::Harness;
-use crate::profile::FaultProfile;
-use crate::workload::{Context, Workload};
+use crate::history::History;
+use crate::invariants::replica_equality;
+use crate::invariants::slot_ownership::SlotOwnership;
 use crate::nodes::Nodes;
+use crate::profile::FaultProfile;
+use crate::random::Random;
+use crate::workload::{Context, Workload};
 use crate::{bootstrap, invariants, panics};
 
 /// The number of workloads per run.
@@ -82,7 +82,8 @@ impl Scenario {
         shape.shards = self.shards.unwrap_or(shape.shards);
         let nodes = Nodes::start(&mut sim, shape, random.next_u64());
         let schedule = faults::schedule(&mut random.fork(1), (profile, shape), FAULTS);
-        let mut drawn = Workload::pick_random(&mut random.fork(3), WORKLOADS, |it| profile.supports(it));
+        let mut drawn =
+            Workload::pick_random(&mut random.fork(3), WORKLOADS, |it| profile.supports(it));
         drawn.extend((profile == FaultProfile::Clocks).then_some(Workload::Expiry));
         let workloads = self.workload.map_or(drawn, |only| vec![only]);
         let run = Run {
@@ -149,7 +150,8 @@ impl Run {
     fn run_phases(&mut self, schedule: Schedule) -> Result<(), String> {
         self.start_bootstrap();
         self.step_until("the cluster is bootstrapped", |run| run.bootstrapped.get())?;
-        self.owners = self.harness.nodes.topology().map(|topology| SlotOwnership::from_topology(&topology));
+        self.owners =
+            self.harness.nodes.topology().map(|topology| SlotOwnership::from_topology(&topology));
         if !self.fsync_works {
             self.harness.nodes.ignore_syncs();
         }
@@ -182,7 +184,9 @@ impl Run {
         self.advance_time(RECOVERY_TIME)?;
         self.step_until("all operator tasks have finished", |run| run.harness.operators_done())?;
         migrations::control_all(&mut self.harness, "RESUME");
-        self.step_until("all migrations have finished", |run| run.harness.nodes.migrations_finished())
+        self.step_until("all migrations have finished", |run| {
+            run.harness.nodes.migrations_finished()
+        })
     }
 
     fn start_bootstrap(&mut self) {

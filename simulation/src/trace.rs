@@ -15,7 +15,8 @@ impl Trace {
     /// Adds a line, stamped with simulated time.
     pub fn line(&self, at: Duration, what: &str) {
         let mut text = self.0.borrow_mut();
-        writeln!(text, "{:>9.3}s {what}", at.as_secs_f64()).expect("writing to a String cannot fail");
+        writeln!(text, "{:>9.3}s {what}", at.as_secs_f64())
+            .expect("writing to a String cannot fail");
     }
 
     /// Appends the client operations, one per line.

@@ -72,7 +72,8 @@ fn detects_missing_fsync() {
 fn detects_unsafe_client_retries() {
     for workload in [Workload::Queues, Workload::Relays, Workload::Groups, Workload::Scripts] {
         let only = Some(workload);
-        let unsafe_retries = |seed| Scenario { workload: only, clients_retry_safely: false, ..Scenario::new(seed) };
+        let unsafe_retries =
+            |seed| Scenario { workload: only, clients_retry_safely: false, ..Scenario::new(seed) };
         let detected = (1..=10).any(|seed| unsafe_retries(seed).run().violation.is_some());
         assert!(detected, "{workload:?}: no seed showed that something was done twice");
     }

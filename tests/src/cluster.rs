@@ -6,8 +6,8 @@ use std::process::Command;
 
 use quoris_resp::Reply;
 
-use crate::node::Node;
 use crate::client::{RespConnection, query, text};
+use crate::node::Node;
 use crate::{binaries, wait};
 
 /// A cluster bootstrapped with `cluster-cli create`.

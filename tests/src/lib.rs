@@ -13,17 +13,17 @@
 
 pub mod binaries;
 pub mod certificates;
+pub mod client;
 pub mod clock;
 pub mod cluster;
 pub mod collector;
-pub mod replica_check;
 pub mod http;
 pub mod migration;
 pub mod node;
 pub mod oracle;
 pub mod ports;
 pub mod program;
+pub mod replica_check;
 pub mod shared;
 pub mod subprocess;
 pub mod wait;
-pub mod client;

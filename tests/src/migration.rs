@@ -4,10 +4,10 @@ use std::net::SocketAddr;
 
 use quoris_resp::Reply;
 
+use crate::client::{query, text};
 use crate::cluster::Cluster;
 use crate::node::Node;
 use crate::wait;
-use crate::client::{query, text};
 
 fn id_of(node: SocketAddr) -> String {
     text(&query(node, "CLUSTER MYID").expect("a reply"))

@@ -8,9 +8,9 @@ use std::process::{Child, Command, ExitStatus};
 
 use tempfile::TempDir;
 
+use crate::client::{query, text};
 use crate::ports::free_port;
 use crate::subprocess::{ProcessOutput, run_command};
-use crate::client::{query, text};
 use crate::{binaries, wait};
 
 /// A node whose data directory and ports persist across restarts. Dropping it kills the process.
@@ -144,7 +144,8 @@ impl Node {
         self.process = Some(command.spawn().expect("the node was built"));
         let address = self.address();
         wait::until("the node answers", || {
-            let result = self.process.as_mut().and_then(|process| process.try_wait().ok().flatten());
+            let result =
+                self.process.as_mut().and_then(|process| process.try_wait().ok().flatten());
             assert!(result.is_none(), "the node exited: {}", self.log());
             let reply = query(address, "PING").ok()?;
             (text(&reply) == "PONG" || text(&reply).starts_with("NOAUTH ")).then_some(())

@@ -6,10 +6,10 @@ use std::process::{Child, Command, Stdio};
 
 use tempfile::TempDir;
 
+use crate::client::{query, text};
 use crate::ports::free_port;
 use crate::subprocess::run;
 use crate::wait;
-use crate::client::{query, text};
 
 /// Where `make tools` puts redis-server 8.8 and valkey-server 9.1.
 const ORACLES_DIR: &str = "../target/oracles";
@@ -42,7 +42,9 @@ impl Redis {
     fn start_fetched(name: &str, arguments: &[&str]) -> Option<Redis> {
         let program = fetched(name);
         if program.is_none() {
-            eprintln!("{name} of {ORACLES_DIR} is not installed: nothing was compared (run make tools)");
+            eprintln!(
+                "{name} of {ORACLES_DIR} is not installed: nothing was compared (run make tools)"
+            );
         }
         program.map(|program| Redis::start_program(&program, arguments))
     }

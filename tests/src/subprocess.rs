@@ -53,7 +53,12 @@ pub fn run_command(mut command: Command, input: &str) -> ProcessOutput {
         let (out, err) = (read_all(stdout), read_all(stderr));
         panic!("{program} did not exit\nstdout: {out}\nstderr: {err}");
     };
-    ProcessOutput { program, code: status.code(), stdout: read_all(stdout), stderr: read_all(stderr) }
+    ProcessOutput {
+        program,
+        code: status.code(),
+        stdout: read_all(stdout),
+        stderr: read_all(stderr),
+    }
 }
 
 /// Kills the child process when dropped.

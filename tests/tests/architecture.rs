@@ -143,7 +143,8 @@ fn every_source_file_has_module_docs() {
         collect_sources(&root().join(folder), &mut sources);
     }
     assert!(sources.len() > 10, "only {} sources were found", sources.len());
-    let undocumented: Vec<_> = sources.iter().filter(|path| !read(path).starts_with("//!")).collect();
+    let undocumented: Vec<_> =
+        sources.iter().filter(|path| !read(path).starts_with("//!")).collect();
     assert!(undocumented.is_empty(), "these files do not open with `//!`: {undocumented:#?}");
 }
 

@@ -113,7 +113,10 @@ fn ioredis_loads_functions_and_scripts_on_all_shards() {
 /// Runs a program that exercises common commands and finds all the keys it created.
 fn run_smoke_test(command: Command) {
     CLUSTER.with_cluster(|cluster| {
-        assert_eq!(run_command(with_address(&cluster.nodes[0], command), "").success(), "300 keys\n");
+        assert_eq!(
+            run_command(with_address(&cluster.nodes[0], command), "").success(),
+            "300 keys\n"
+        );
     });
 }
 

@@ -14,11 +14,11 @@
 use std::process::Command;
 use std::time::Instant;
 
+use quoris_tests::client::query_text;
 use quoris_tests::cluster::Cluster;
 use quoris_tests::migration::{start_migration, wait_until_moved};
 use quoris_tests::program::{Program, javascript, python};
 use quoris_tests::shared::SharedCluster;
-use quoris_tests::client::query_text;
 
 /// Returns `FAILOVER_ROUNDS`, or `usual` if it is not set.
 fn rounds(usual: usize) -> usize {
@@ -85,7 +85,8 @@ fn bullmq_completes_every_job_once() {
 #[test]
 fn visibility_timeout_queue_loses_no_message() {
     let program = javascript("tests/clients/failover_queue.js");
-    let verdict = run_with_failovers("nothing:in:{failover:queue}", program, rounds(2), Slots::Move);
+    let verdict =
+        run_with_failovers("nothing:in:{failover:queue}", program, rounds(2), Slots::Move);
     assert!(verdict.ends_with("never while hidden"), "{verdict}");
 }
 
@@ -123,6 +124,7 @@ fn chat_messages_arrive_in_order() {
 #[test]
 fn consumer_groups_lose_nothing() {
     let program = python("tests/clients/failover_groups.py");
-    let verdict = run_with_failovers("nothing:in:{failover:groups}", program, rounds(2), Slots::Move);
+    let verdict =
+        run_with_failovers("nothing:in:{failover:groups}", program, rounds(2), Slots::Move);
     assert!(verdict.contains("none lost"), "{verdict}");
 }

@@ -6,10 +6,10 @@ use std::net::{SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
 
 use quoris_resp::Reply;
+use quoris_tests::client::{RespConnection, query, text};
 use quoris_tests::node::Node;
 use quoris_tests::subprocess::run;
 use quoris_tests::wait;
-use quoris_tests::client::{RespConnection, query, text};
 
 /// Asserts that the node fails to start with a one-line error that contains all of `mentions`.
 fn assert_start_fails(node: &Node, mentions: &[&str]) {
@@ -78,7 +78,10 @@ fn corrupt_legacy_metadata_is_reported() {
     fs::remove_file(meta.join("meta.log")).expect("it has metadata");
     let garbage = vec![0x55; 100_000];
     fs::write(meta.join("db"), &garbage).expect("write file");
-    assert_start_fails(&node, &[path_text(&meta.join("db")), "damaged", "restore", "rebuilt by its peers"]);
+    assert_start_fails(
+        &node,
+        &[path_text(&meta.join("db")), "damaged", "restore", "rebuilt by its peers"],
+    );
     assert_eq!(fs::read(meta.join("db")).expect("it exists"), garbage, "it is left as it was");
 }
 
@@ -113,7 +116,9 @@ fn corrupt_event_log_does_not_prevent_start() {
     file.set_len(300).expect("it can be cut");
     node.restart();
     assert_eq!(text(&query(node.address(), "SET key value").expect("a reply")), "OK");
-    wait::until("a new event log exists", || node.data().join("journal/2/db").exists().then_some(()));
+    wait::until("a new event log exists", || {
+        node.data().join("journal/2/db").exists().then_some(())
+    });
     assert!(events(&node) >= 1);
     assert!(node.log().contains("set aside"), "{}", node.log());
 }
@@ -252,7 +257,10 @@ fn corrupt_redis_aof_is_left_untouched() {
         ([Some(&manifest[..30]), Some(set), Some(set)], &["aof.manifest: ", "is truncated"]),
         ([Some(b"?\n"), Some(set), Some(set)], &["aof.manifest: ", "invalid manifest line: ?"]),
         ([Some(manifest), Some(set), None], &["appendonlydir/2: ", "No such file"]),
-        ([Some(manifest), Some(cut), Some(set)], &["appendonlydir/1: ", "byte 0: the file ends in"]),
+        (
+            [Some(manifest), Some(cut), Some(set)],
+            &["appendonlydir/1: ", "byte 0: the file ends in"],
+        ),
         ([Some(manifest), Some(set), Some(b"\0")], &["appendonlydir/2: ", "byte 0: no command"]),
     ];
     for (contents, mentions) in table {

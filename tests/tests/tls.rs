@@ -11,13 +11,13 @@ use std::path::PathBuf;
 use std::process::{Child, Command};
 
 use quoris_tests::certificates::Authority;
+use quoris_tests::client::{query, text};
 use quoris_tests::node::Node;
 use quoris_tests::oracle::Redis;
 use quoris_tests::ports::free_port;
 use quoris_tests::program::{javascript, python};
 use quoris_tests::subprocess::{ProcessOutput, cli, run, run_command};
 use quoris_tests::wait;
-use quoris_tests::client::{query, text};
 use redis::cluster::ClusterClient;
 use redis::{ClientTlsConfig, Commands as _, TlsCertificates};
 use tempfile::TempDir;

@@ -307,7 +307,9 @@ impl FromStr for SlotList {
             (range.0 <= range.1 && range.1 < quoris_topology::SLOT_COUNT).then_some(range)
         };
         let ranges: Option<Vec<SlotRange>> = text.split(',').map(range).collect();
-        ranges.map(Self).ok_or_else(|| "expected slots from 0 to 16383, for example 0-100,200".into())
+        ranges
+            .map(Self)
+            .ok_or_else(|| "expected slots from 0 to 16383, for example 0-100,200".into())
     }
 }
 

@@ -11,9 +11,9 @@ use clap::{Args, Parser, Subcommand, ValueHint};
 use clap_complete::Shell;
 
 pub use self::change::{
-    AddNode, AddShard, ClusterTarget, ConfigCommand, ConfigGet, ConfigSet, ConfirmOptions, Drain, Jobs,
-    JobsCommand, BalanceMetric, Operate, ChangeOptions, JobSelection, Rebalance, RemoveNode, RemoveShard, ReplaceNode,
-    Reshard,
+    AddNode, AddShard, BalanceMetric, ChangeOptions, ClusterTarget, ConfigCommand, ConfigGet,
+    ConfigSet, ConfirmOptions, Drain, JobSelection, Jobs, JobsCommand, Operate, Rebalance,
+    RemoveNode, RemoveShard, ReplaceNode, Reshard,
 };
 pub use self::copy::{Compare, Export, Import};
 pub use self::inspect::{PingNode, Target, Top};

@@ -22,8 +22,8 @@ use crate::{
     args::Demo,
     create::{Formed, form},
     endpoint::Endpoint,
-    failure::{Failure, CliResult},
-    output::{print_line, eprint_line},
+    failure::{CliResult, Failure},
+    output::{eprint_line, print_line},
     program::node_binary,
     progress::Progress,
     stop::ShutdownSignals,
@@ -85,8 +85,11 @@ fn print_instructions(args: &Demo, addresses: &[Address], formed: Formed) {
     let first = &addresses[0];
     let again = if formed == Formed::Already { " (existing cluster)" } else { "" };
     let last = &addresses[addresses.len() - 1];
-    let hosts =
-        if args.hosts { format!(" of hosts {} to {}", first.host, last.host) } else { String::new() };
+    let hosts = if args.hosts {
+        format!(" of hosts {} to {}", first.host, last.host)
+    } else {
+        String::new()
+    };
     print_line(format_args!(
         "{} shards of {} nodes are running on ports {}-{}{hosts}{again}",
         args.shards, args.nodes_per_shard, first.port, last.port
@@ -114,7 +117,9 @@ enum DataRoot {
 impl DataRoot {
     fn open(dir: Option<&Path>) -> CliResult<Self> {
         let refused = |what: String, error: std::io::Error| {
-            Failure::refused(format!("cannot create {what}: {error}; choose another directory with --dir"))
+            Failure::refused(format!(
+                "cannot create {what}: {error}; choose another directory with --dir"
+            ))
         };
         let Some(dir) = dir else {
             let made = tempfile::Builder::new().prefix("quoris-demo-").tempdir();

@@ -15,9 +15,9 @@ use tokio::{
 
 use crate::{
     address::Address,
-    failure::{Failure, CliResult},
-    output::eprint_line,
     connection::Connection,
+    failure::{CliResult, Failure},
+    output::eprint_line,
 };
 
 const STARTUP_TIMEOUT: Duration = Duration::from_secs(20);
@@ -48,8 +48,9 @@ impl Process {
         name: &str,
     ) -> CliResult<Self> {
         let dir = home.join(name);
-        fs::create_dir_all(&dir)
-            .map_err(|error| Failure::refused(format!("cannot create {}: {error}", dir.display())))?;
+        fs::create_dir_all(&dir).map_err(|error| {
+            Failure::refused(format!("cannot create {}: {error}", dir.display()))
+        })?;
         let (program, addresses) = (program.to_owned(), addresses.to_vec());
         Ok(Self { program, addresses, admin_port, dir, child: None, started: Instant::now() })
     }

@@ -12,7 +12,7 @@ use quoris_resp::Reply;
 use tokio::time::Instant;
 
 use super::layout::Slots;
-use crate::{selection::DbKey, view::SLOT_COUNT, connection::ReplyExt};
+use crate::{connection::ReplyExt, selection::DbKey, view::SLOT_COUNT};
 
 /// A value of at least this size is not copied again immediately, so that one large, hot key cannot
 /// starve the others.
@@ -169,8 +169,12 @@ impl CommandTable {
         let [name, _, flags, first, last, step, cooldown @ ..] = command.items() else { return };
         let number = |reply: &Reply| reply.as_integer().unwrap_or(0);
         let is_movable = flags.items().iter().any(|flag| flag.as_str() == Some("movablekeys"));
-        let spec =
-            KeyPositions { first: number(first), last: number(last), step: number(step), is_movable };
+        let spec = KeyPositions {
+            first: number(first),
+            last: number(last),
+            step: number(step),
+            is_movable,
+        };
         let name = name.as_bytes().unwrap_or_default().to_ascii_lowercase();
         self.0.insert(name, spec);
         // Since Redis 7.0, subcommands have their own entries, such as `xgroup|create`.
@@ -274,7 +278,11 @@ mod tests {
             |taken: Vec<DbKey>| -> Vec<u8> { taken.iter().map(|(_, key)| key[0]).collect() };
         assert_eq!(names(changes.take(1, false)), b"a");
         changes.mark_dirty(0, b"a");
-        assert_eq!(names(changes.take(9, false)), b"bc", "a key that changes again waits for the next round");
+        assert_eq!(
+            names(changes.take(9, false)),
+            b"bc",
+            "a key that changes again waits for the next round"
+        );
         assert_eq!(names(changes.take(9, false)), b"a");
         changes.copied(&(0, b"a".to_vec()), 100 << 20);
         changes.mark_dirty(0, b"a");

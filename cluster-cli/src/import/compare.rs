@@ -4,9 +4,9 @@ use quoris_resp::{Reply, encode_command};
 
 use super::{info::fetch_info, source::COMMAND_TIMEOUT};
 use crate::{
+    connection::Connection,
     failure::CliResult,
     selection::{DbKey, Selection},
-    connection::Connection,
     writer::{Request, Writer},
 };
 
@@ -88,7 +88,9 @@ pub async fn compare(
     });
     let target_values = cluster.deliver(requests.collect()).await?;
     let mut compared = CompareResult::default();
-    for (((key, (name, .., is_ordered)), source_values), target_values) in known.iter().zip(source_values).zip(target_values) {
+    for (((key, (name, .., is_ordered)), source_values), target_values) in
+        known.iter().zip(source_values).zip(target_values)
+    {
         let normalized = |value: &Reply| normalize(value, *is_ordered, *name == "zset");
         // A key that expires during the comparison disappears on one side first.
         let is_gone =
@@ -141,7 +143,11 @@ mod tests {
     fn normalize_ignores_score_format_and_set_order() {
         let [old, new] = [["a", "0.10000000000000001"], ["a", "0.1"]].map(|words| items(&words));
         assert_eq!(normalize(&old, true, true), normalize(&new, true, true));
-        assert_ne!(normalize(&old, true, false), normalize(&new, true, false), "these values are not scores");
+        assert_ne!(
+            normalize(&old, true, false),
+            normalize(&new, true, false),
+            "these values are not scores"
+        );
         let [one, other] = [["a", "b"], ["b", "a"]].map(|words| items(&words));
         assert_eq!(normalize(&one, false, false), normalize(&other, false, false));
         assert_ne!(normalize(&one, true, false), normalize(&other, true, false));

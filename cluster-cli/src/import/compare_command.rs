@@ -14,13 +14,13 @@ use super::{
 };
 use crate::{
     args::Compare,
-    failure::{Code, Failure, CliResult},
+    connection::Connection,
+    failure::{CliResult, Code, Failure},
     login::Credentials,
     output::print_line,
     progress::Progress,
     selection::DbKey,
-    table::{pluralize, format_count},
-    connection::Connection,
+    table::{format_count, pluralize},
     writer::Writer,
 };
 
@@ -56,7 +56,8 @@ pub async fn run(args: &Compare) -> CliResult {
                 }
             }
             differing.extend(found.differing);
-            progress.step(format!("{} reads compared", format_count(equal + differing.len() as u64)));
+            progress
+                .step(format!("{} reads compared", format_count(equal + differing.len() as u64)));
         }
     }
     progress.finish();

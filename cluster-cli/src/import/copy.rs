@@ -14,21 +14,21 @@ use quoris_topology::key_slot;
 use tokio::time::{Instant, timeout};
 
 use super::{
-    info::fetch_info,
-    functions::Functions,
-    layout::{Server, Slots, LayoutWatcher},
-    source::{COMMAND_TIMEOUT, Inbox, Position, Snapshot, Source},
     cutover::CutoverResult,
+    functions::Functions,
+    info::fetch_info,
+    layout::{LayoutWatcher, Server, Slots},
+    source::{COMMAND_TIMEOUT, Inbox, Position, Snapshot, Source},
     values::{Reader, call, retryable},
 };
 use crate::{
-    failure::{Failure, CliResult},
+    connection::{Connection, ReplyExt as _},
+    failure::{CliResult, Failure},
     progress::Progress,
     restore,
     selection::{DbKey, Selection},
-    table::{format_bytes, pluralize, format_count},
+    table::{format_bytes, format_count, pluralize},
     view::{SLOT_COUNT, format_slots, to_ranges},
-    connection::{Connection, ReplyExt as _},
     writer::Writer,
 };
 
@@ -133,8 +133,7 @@ impl<'a> Copier<'a> {
         is_mirror: bool,
         progress: Progress,
     ) -> CliResult<Copier<'a>> {
-        let evicted =
-            |it: &Server| (it.info.text("run_id").into(), it.info.number("evicted_keys"));
+        let evicted = |it: &Server| (it.info.text("run_id").into(), it.info.number("evicted_keys"));
         let mut copier = Copier {
             functions: Functions::new(&target).await?,
             evictions: target.layout.servers.iter().map(evicted).collect(),
@@ -162,7 +161,11 @@ impl<'a> Copier<'a> {
     }
 
     /// Copies until `end`. Returns `Ok` only after [`Copier::catch_up`] has succeeded.
-    pub async fn run(&mut self, end: StopCondition, control: &Control) -> CliResult<Option<CutoverResult>> {
+    pub async fn run(
+        &mut self,
+        end: StopCondition,
+        control: &Control,
+    ) -> CliResult<Option<CutoverResult>> {
         let (mut polled, mut attempted) = (Instant::now(), None::<Instant>);
         let (mut loaded, mut stall) = (Instant::now(), Stall::default());
         let mut ownership = BTreeMap::new();
@@ -195,7 +198,9 @@ impl<'a> Copier<'a> {
                 _ if !is_served => None,
                 StopCondition::Interrupt => self.last_error.clone().map(Err),
                 _ if obstacle.is_some() => obstacle.map(|text| Err(text.to_owned())),
-                StopCondition::CaughtUp if is_due && self.backlog() <= BACKLOG_KEYS_MAX << doublings => {
+                StopCondition::CaughtUp
+                    if is_due && self.backlog() <= BACKLOG_KEYS_MAX << doublings =>
+                {
                     attempted = Some(Instant::now());
                     Some(self.catch_up(CATCH_UP_TIMEOUT).await?.map(|()| None))
                 }

@@ -8,9 +8,9 @@ use tokio::time::Instant;
 use super::{barrier::Attempt, compare, copy::Copier, layout::Server, source, values::retryable};
 use crate::{
     address::Address,
-    failure::{Failure, CliResult},
-    table::pluralize,
     connection::{Connection, ReplyExt as _},
+    failure::{CliResult, Failure},
+    table::pluralize,
 };
 
 /// The duration of `CLIENT PAUSE WRITE`, and so the longest that writers wait.
@@ -101,7 +101,10 @@ impl Copier<'_> {
         result
     }
 
-    async fn try_cut_over(&mut self, nodes: &mut Vec<SourceNode>) -> CliResult<Attempt<CutoverResult>> {
+    async fn try_cut_over(
+        &mut self,
+        nodes: &mut Vec<SourceNode>,
+    ) -> CliResult<Attempt<CutoverResult>> {
         // Masters without slots and replicas are closed too, because they can become owners later.
         self.source.refresh_all().await?;
         let is_master = |server: &Server| server.info.text("role") != "slave";
@@ -131,7 +134,8 @@ impl Copier<'_> {
         }
         let compared = self.compare_samples().await?;
         // Quoris accepts the directives and ignores them.
-        let mut rejects_writes = self.source.layout.masters().all(|master| !master.info.is_quoris());
+        let mut rejects_writes =
+            self.source.layout.masters().all(|master| !master.info.is_quoris());
         for node in nodes.iter_mut() {
             rejects_writes &= node.reject_writes().await;
         }

@@ -23,11 +23,11 @@ use super::{
     values::{call, is_redirect},
 };
 use crate::{
-    endpoint::Endpoint,
-    failure::{Code, Failure, CliResult},
-    diagnostics::parse_info,
-    tls::Stream,
     connection::{Connection, ReplyExt as _, is_transient},
+    diagnostics::parse_info,
+    endpoint::Endpoint,
+    failure::{CliResult, Code, Failure},
+    tls::Stream,
 };
 
 /// The interval between `REPLCONF ACK`s.
@@ -57,7 +57,9 @@ pub async fn follow(source: Rc<Source>) {
         }
         match failure.code {
             Code::Refused if !uses_tracking && !source.is_followed() => uses_tracking = true,
-            Code::Unreachable if last_activity.elapsed() < RECONNECT_TIMEOUT => sleep(backoff.next_delay()).await,
+            Code::Unreachable if last_activity.elapsed() < RECONNECT_TIMEOUT => {
+                sleep(backoff.next_delay()).await
+            }
             _ => break failure,
         }
     };
@@ -86,7 +88,8 @@ async fn replicate(source: &Source, db: &mut u16) -> CliResult<Infallible> {
     let words: Vec<&str> = answer.split(' ').collect();
     let (id, begin) = match (&words[..], known.as_ref()) {
         (["+FULLRESYNC", id, offset, ..], _) => {
-            let offset = offset.parse().map_err(|_| connection.broken("invalid offset in FULLRESYNC"))?;
+            let offset =
+                offset.parse().map_err(|_| connection.broken("invalid offset in FULLRESYNC"))?;
             connection.receive_snapshot().await?;
             *db = 0;
             (*id, offset)
@@ -144,7 +147,11 @@ async fn get_keys(control: &mut Connection, write: &[&[u8]]) -> CliResult<Vec<Ve
         let (server, name) = (control.endpoint(), write[0].escape_ascii());
         let text = format!("{server} has executed {name}, which cannot be copied: {error}");
         let is_retryable = is_transient(error) || is_redirect(error);
-        return Err(if is_retryable { Failure::unreachable(text) } else { Failure::unfinished(text) });
+        return Err(if is_retryable {
+            Failure::unreachable(text)
+        } else {
+            Failure::unfinished(text)
+        });
     }
     Ok(reply.items().iter().filter_map(Reply::as_bytes).map(<[u8]>::to_vec).collect())
 }
@@ -166,7 +173,9 @@ async fn track(source: &Source) -> CliResult<Infallible> {
     let (mut databases, mut swaps) = (BTreeSet::new(), None);
     loop {
         let known = databases.len();
-        databases.extend(fetch_info(&mut connection.control).await?.databases().into_iter().map(|(db, _)| db));
+        databases.extend(
+            fetch_info(&mut connection.control).await?.databases().into_iter().map(|(db, _)| db),
+        );
         let calls = parse_info(&call(&mut connection.control, &["INFO", "commandstats"]).await?);
         let calls = calls.get("cmdstat_swapdb").cloned();
         if swaps.replace(calls.clone()) != Some(calls) || databases.len() > known {

@@ -7,8 +7,8 @@ use quoris_resp::{Reply, encode_command};
 
 use super::{layout::LayoutWatcher, source::COMMAND_TIMEOUT};
 use crate::{
-    failure::{Failure, CliResult},
     connection::{Connection, ReplyExt as _, is_transient, is_unknown_command},
+    failure::{CliResult, Failure},
 };
 
 /// Source code by library name.
@@ -82,7 +82,9 @@ async fn function(server: &mut Connection, arguments: &[&[u8]]) -> CliResult<Rep
     let reply = server.pipeline(&request, 1, COMMAND_TIMEOUT).await?.remove(0);
     let Some(error) = reply.as_error() else { return Ok(reply) };
     // Redis before 7.0 has no functions, and the shards of a Quoris cluster share theirs.
-    if arguments[0] == b"LIST" && is_unknown_command(error) || error.starts_with("ERR Library not found") {
+    if arguments[0] == b"LIST" && is_unknown_command(error)
+        || error.starts_with("ERR Library not found")
+    {
         return Ok(Reply::Null);
     }
     let subcommand = arguments[0].escape_ascii();

@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 
 use crate::{
     address::Address,
-    failure::{Failure, CliResult},
-    diagnostics::parse_info,
     connection::Connection,
+    diagnostics::parse_info,
+    failure::{CliResult, Failure},
 };
 
 /// The fields of `INFO`.

@@ -11,11 +11,11 @@ use quoris_resp::Reply;
 use super::info::{ServerInfo, fetch_info};
 use crate::{
     address::Address,
+    connection::{Connection, ReplyExt as _},
     endpoint::{Endpoint, Identity},
-    failure::{Failure, CliResult},
+    failure::{CliResult, Failure},
     login::Credentials,
     view::{SLOT_COUNT, SlotRange, format_slots, to_ranges},
-    connection::{Connection, ReplyExt as _},
 };
 
 /// A set of hash slots.

@@ -23,14 +23,14 @@
 mod barrier;
 mod changes;
 mod compare;
+pub mod compare_command;
 mod copy;
-mod info;
+mod cutover;
 mod follow;
 mod functions;
+mod info;
 mod layout;
-pub mod compare_command;
 mod source;
-mod cutover;
 mod values;
 
 use std::time::Duration;
@@ -47,17 +47,17 @@ use crate::{
     address::Address,
     args::{Export, Import},
     confirm::confirm,
+    connection::Connection,
+    diagnostics,
     endpoint::Endpoint,
-    failure::{Failure, CliResult},
+    failure::{CliResult, Failure},
     login::Credentials,
     output::print_line,
     progress::Progress,
     restore,
     selection::Selection,
-    diagnostics,
     table::{format_bytes, pluralize},
     view::{Member, Role, Shard, View},
-    connection::Connection,
     writer::Writer,
 };
 
@@ -80,7 +80,8 @@ pub async fn import(args: &Import) -> CliResult {
 
 /// Runs `export`.
 pub async fn export(args: &Export) -> CliResult {
-    let target_login = Credentials::new(args.target_user.as_deref(), args.target_password.as_deref());
+    let target_login =
+        Credentials::new(args.target_user.as_deref(), args.target_password.as_deref());
     let cluster_login = Credentials::for_cluster(args.access.password.as_deref());
     let source = LayoutWatcher::open_served(&args.node, &cluster_login).await?;
     let view = view_of(&args.target, &target_login).await?;
@@ -168,7 +169,11 @@ async fn copy(
         }));
         return Ok(());
     }
-    print_line(format_args!("copied {}, followed by {}", pluralize(keys, "key"), pluralize(changes, "change")));
+    print_line(format_args!(
+        "copied {}, followed by {}",
+        pluralize(keys, "key"),
+        pluralize(changes, "change")
+    ));
     if let Some((cutover, name)) = cutover.zip(name) {
         print_line(cutover.summary(&name));
     }

@@ -11,10 +11,10 @@ use tokio::sync::Notify;
 
 use super::{changes::Changes, layout::Slots};
 use crate::{
-    endpoint::Endpoint,
-    failure::{Failure, CliResult},
-    login::Credentials,
     connection::Connection,
+    endpoint::Endpoint,
+    failure::{CliResult, Failure},
+    login::Credentials,
 };
 
 /// The reply timeout for a source, which may be busy or forking.
@@ -81,7 +81,12 @@ pub struct Source {
 
 impl Source {
     /// A source that is not followed yet and has no slots.
-    pub fn new(endpoint: Endpoint, login: &Credentials, snapshot: Snapshot, inbox: &Rc<Inbox>) -> Source {
+    pub fn new(
+        endpoint: Endpoint,
+        login: &Credentials,
+        snapshot: Snapshot,
+        inbox: &Rc<Inbox>,
+    ) -> Source {
         Source {
             endpoint: RefCell::new(endpoint),
             slots: RefCell::default(),

@@ -11,10 +11,10 @@ use super::{
     source::{COMMAND_TIMEOUT, Source},
 };
 use crate::{
-    failure::{Code, Failure, CliResult},
+    connection::{Connection, ReplyExt as _, is_transient, is_unknown_command},
+    failure::{CliResult, Code, Failure},
     output::eprint_line,
     selection::DbKey,
-    connection::{Connection, ReplyExt as _, is_transient, is_unknown_command},
     writer::{self, Request},
 };
 
@@ -130,7 +130,9 @@ impl Reader {
         let Some(replies) = self.run_on_keys(db, keys, commands).await? else {
             return Ok(keys.iter().map(|_| Value::Missing).collect());
         };
-        if self.has_pexpiretime && replies.first().and_then(Reply::as_error).is_some_and(is_unknown_command) {
+        if self.has_pexpiretime
+            && replies.first().and_then(Reply::as_error).is_some_and(is_unknown_command)
+        {
             self.has_pexpiretime = false;
             return Box::pin(self.read(db, keys, only_exists)).await;
         }
@@ -257,8 +259,9 @@ impl Copier<'_> {
         payload: &mut Vec<u8>,
     ) -> CliResult<Vec<Request>> {
         let owner = self.owners[usize::from(key_slot(&origin.1).get())].as_deref();
-        let reader =
-            owner.and_then(|owner| self.readers.get_mut(owner)).expect("the key was just read from this owner");
+        let reader = owner
+            .and_then(|owner| self.readers.get_mut(owner))
+            .expect("the key was just read from this owner");
         let (mut server, selected) = match reader.link.take() {
             Some(link) => link,
             None => (reader.source.connect().await?, 0),

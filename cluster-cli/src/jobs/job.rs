@@ -1,8 +1,8 @@
 //! Fetches slot migration jobs from the cluster.
 
-pub use quoris_survey::job::*;
+pub use quoris_diagnostics::job::*;
 
-use crate::{client::Client, endpoint::Endpoint, failure::CliResult, connection::Connection};
+use crate::{client::Client, connection::Connection, endpoint::Endpoint, failure::CliResult};
 
 /// Returns all active and recently finished jobs, newest first.
 pub async fn list(client: &mut Client) -> CliResult<Vec<Job>> {

@@ -7,12 +7,12 @@ use serde_json::json;
 
 use self::{
     job::{Job, list},
-    watch::{require_success, format_duration, watch},
+    watch::{format_duration, require_success, watch},
 };
 use crate::{
-    args::{ClusterTarget, Jobs, JobsCommand, JobSelection},
+    args::{ClusterTarget, JobSelection, Jobs, JobsCommand},
     client::Client,
-    failure::{Failure, CliResult},
+    failure::{CliResult, Failure},
     naming::{shard_letter, short_id},
     output::{print_line, print_text},
     table::{format_bytes, format_count, format_table},
@@ -102,7 +102,11 @@ fn table(jobs: &[Job], view: &View) -> String {
     let row = |job: &Job| {
         let speed = match job.seconds_left() {
             Some(seconds) => {
-                format!("{}/s, {} left", format_bytes(job.bytes_per_second), format_duration(seconds))
+                format!(
+                    "{}/s, {} left",
+                    format_bytes(job.bytes_per_second),
+                    format_duration(seconds)
+                )
             }
             None => job.last_error.clone(),
         };

@@ -9,7 +9,7 @@ use tokio::{signal::ctrl_c, time::sleep};
 use super::job::{Job, JobState, list, total_slots};
 use crate::{
     client::Client,
-    failure::{Failure, CliResult},
+    failure::{CliResult, Failure},
     output::print_line,
     progress::Progress,
     table::{format_bytes, format_count},
@@ -121,6 +121,9 @@ mod tests {
 
     #[test]
     fn a_duration_has_one_unit() {
-        assert_eq!([59, 60, 3599, 3600].map(format_duration), ["59 s", "1:00 min", "59:59 min", "1:00 h"]);
+        assert_eq!(
+            [59, 60, 3599, 3600].map(format_duration),
+            ["59 s", "1:00 min", "59:59 min", "1:00 h"]
+        );
     }
 }

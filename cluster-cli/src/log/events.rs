@@ -7,10 +7,10 @@ use futures::future::join_all;
 use super::merge::{Event, Merge};
 use crate::{
     args::Events,
-    endpoint::Endpoint,
-    failure::{Failure, CliResult},
-    output::{eprint_line, try_print_line},
     connection::{Connection, ReplyExt},
+    endpoint::Endpoint,
+    failure::{CliResult, Failure},
+    output::{eprint_line, try_print_line},
 };
 
 /// The poll interval of `--follow`.
@@ -36,7 +36,11 @@ pub async fn run(args: &Events) -> CliResult {
     }
     loop {
         for event in &events {
-            let written = if args.json { try_print_line(event.to_json()) } else { try_print_line(event.line()) };
+            let written = if args.json {
+                try_print_line(event.to_json())
+            } else {
+                try_print_line(event.line())
+            };
             if written.is_err() {
                 return Ok(());
             }
@@ -105,7 +109,9 @@ impl Nodes<'_> {
             if let Err(failure) = &result
                 && !node.is_unreachable
             {
-                eprint_line(format_args!("cluster-cli: skipping the events of {address}: {failure}"));
+                eprint_line(format_args!(
+                    "cluster-cli: skipping the events of {address}: {failure}"
+                ));
             }
             node.is_unreachable = result.is_err();
             result.unwrap_or_default()
@@ -132,8 +138,10 @@ impl Node {
         self.connection = Some(connection);
         let events = reply.items().iter().map(|event| Event::parse(event, address));
         let mut events = events.collect::<Option<Vec<_>>>().ok_or_else(|| {
-            Failure::refused("cannot parse the reply to CLUSTER EVENTS; check that the node runs the same \
-             release")
+            Failure::refused(
+                "cannot parse the reply to CLUSTER EVENTS; check that the node runs the same \
+             release",
+            )
         })?;
         events.retain(|event| Some(event.id) > self.last);
         self.last = events.iter().map(|event| event.id).max().max(self.last);

@@ -7,7 +7,7 @@ use serde_json::json;
 
 use crate::{
     args::Prune,
-    failure::{Failure, CliResult},
+    failure::{CliResult, Failure},
     output::print_line,
     progress::Progress,
     restore_plan::VerifiedBackup,

@@ -15,10 +15,10 @@ use tokio::time::sleep;
 use super::time;
 use crate::{
     args::{Segments, Verify},
-    failure::{Failure, CliResult},
+    connection::ReplyExt,
+    failure::{CliResult, Failure},
     output::print_line,
     table::pluralize,
-    connection::ReplyExt,
 };
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -53,7 +53,10 @@ pub fn verify(args: &Verify) -> CliResult {
     if args.output.json {
         print_line(json!({ "records": count, "first": first, "last": last }));
     } else if let (Some(first), Some(last)) = (first, last) {
-        print_line(format_args!("{}, from index {first} to {last}", pluralize(count, "valid record")));
+        print_line(format_args!(
+            "{}, from index {first} to {last}",
+            pluralize(count, "valid record")
+        ));
     } else {
         print_line("the log is empty");
     }
@@ -94,7 +97,9 @@ fn lines(item: &LogItem) -> Vec<String> {
     let record = match item {
         LogItem::Record(record) => record,
         LogItem::Truncated { from } => {
-            return vec![format!("{from}  truncated from this index: a new leader did not have these entries")];
+            return vec![format!(
+                "{from}  truncated from this index: a new leader did not have these entries"
+            )];
         }
     };
     let Record { index, term, stamp, .. } = record;

@@ -31,8 +31,11 @@ impl FromStr for TimeSpec {
     /// shortened or omitted.
     fn from_str(text: &str) -> Result<Self, String> {
         let parsed = ago(text).map(Self::Ago).or_else(|| parse(text).map(Self::At));
-        parsed.ok_or_else(|| "expected a duration such as 90s, 15m, 2h or 7d, or a UTC time such as \
-         2026-01-31T12:30".into())
+        parsed.ok_or_else(|| {
+            "expected a duration such as 90s, 15m, 2h or 7d, or a UTC time such as \
+         2026-01-31T12:30"
+                .into()
+        })
     }
 }
 

@@ -6,11 +6,11 @@ use quoris_resp::Reply;
 use crate::{
     address::Address,
     client::Client,
+    connection::ReplyExt,
     endpoint::Endpoint,
     failure::CliResult,
     naming::{is_id, is_node},
     view::{Member, View},
-    connection::ReplyExt,
 };
 
 pub const COMMAND: [&str; 2] = ["CLUSTER", "DEPARTURES"];

@@ -9,16 +9,16 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 use crate::{
+    candidate::NewNode,
     client::Client,
+    connection::{Connection, ReplyExt},
     create::{fetch_plan_key, send_sealed_plan},
-    failure::{Code, Failure, CliResult},
+    diagnostics::{ClusterStatus, info_number},
+    failure::{CliResult, Code, Failure},
     output::eprint_line,
     progress::Progress,
-    candidate::NewNode,
-    diagnostics::{ClusterStatus, info_number},
     table::format_count,
     view::View,
-    connection::{Connection, ReplyExt},
 };
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -53,7 +53,11 @@ pub async fn invite(client: &mut Client, node: &NewNode, target: JoinTarget<'_>)
 }
 
 /// Gets a plan for the node from the cluster and hands it over, retrying transient failures.
-pub async fn deliver_plan(client: &mut Client, node: &NewNode, target: JoinTarget<'_>) -> CliResult {
+pub async fn deliver_plan(
+    client: &mut Client,
+    node: &NewNode,
+    target: JoinTarget<'_>,
+) -> CliResult {
     let (id, place) = (node.id(), &node.candidate.address);
     let (port, bus_port) = (place.port.to_string(), place.bus_port.to_string());
     let mut command = vec!["CLUSTER", "INVITE", &id, &place.host, &port, &bus_port];
@@ -84,7 +88,8 @@ pub async fn deliver_plan(client: &mut Client, node: &NewNode, target: JoinTarge
 /// Whether a retry is pointless. A new shard rejects members for a moment, until its first leader
 /// is recorded in the topology.
 fn is_permanent(failure: &Failure) -> bool {
-    failure.code == Code::Refused && !failure.to_string().contains("has not elected its first leader")
+    failure.code == Code::Refused
+        && !failure.to_string().contains("has not elected its first leader")
 }
 
 /// Gets an invitation sealed for the node from the cluster, and sends it to the node.
@@ -107,11 +112,14 @@ pub async fn wait_until_joined(
     loop {
         let missing = match client.cluster_status().await {
             Ok(status) => {
-                let waiting = nodes.iter().zip(&ids).filter(|(_, id)| !is_fully_joined(&status, id));
+                let waiting =
+                    nodes.iter().zip(&ids).filter(|(_, id)| !is_fully_joined(&status, id));
                 let Some((node, id)) = waiting.clone().next() else { return Ok(status.view) };
                 let (has, total) = key_progress(&status, id);
-                let done = (nodes.len() - waiting.count()) as f64 + has as f64 / total.max(1) as f64;
-                let text = format!("{}: {}/{} keys", node.address, format_count(has), format_count(total));
+                let done =
+                    (nodes.len() - waiting.count()) as f64 + has as f64 / total.max(1) as f64;
+                let text =
+                    format!("{}: {}/{} keys", node.address, format_count(has), format_count(total));
                 progress.set_fraction((done / nodes.len() as f64).min(0.99), &text);
                 text
             }
@@ -134,11 +142,15 @@ fn is_fully_joined(status: &ClusterStatus, id: &str) -> bool {
         let report = status.report(id)?;
         let [expected, own] = [&status.view, &report.view]
             .map(|view| view.shard_index_of(id).map(|place| &view.shards[place].id));
-        let votes = matches!(report.server_info.get("quoris_role")?.as_str(), "follower" | "leader");
+        let votes =
+            matches!(report.server_info.get("quoris_role")?.as_str(), "follower" | "leader");
         // A current topology implies that the node has the cluster's users.
         let has_topology = report.epoch() >= status.epoch();
         Some(
-            votes && has_topology && expected? == own? && info_number(&report.server_info, "loading") != Some(1),
+            votes
+                && has_topology
+                && expected? == own?
+                && info_number(&report.server_info, "loading") != Some(1),
         )
     };
     is_voter().unwrap_or(false) && status.is_replicating(id)
@@ -147,7 +159,8 @@ fn is_fully_joined(status: &ClusterStatus, id: &str) -> bool {
 /// Returns the key counts of a node and of its leader. The first is capped at the second.
 fn key_progress(status: &ClusterStatus, id: &str) -> (u64, u64) {
     let count = |id: &str| status.report(id).map_or(0, |report| report.key_count);
-    let leader = status.view.shard_index_of(id).and_then(|place| status.view.shards[place].leader());
+    let leader =
+        status.view.shard_index_of(id).and_then(|place| status.view.shards[place].leader());
     let total = leader.map_or(0, |leader| count(&leader.id));
     (count(id).min(total), total)
 }
@@ -155,7 +168,7 @@ fn key_progress(status: &ClusterStatus, id: &str) -> (u64, u64) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::diagnostics::fixture::{status_from_view, healthy_view};
+    use crate::diagnostics::fixture::{healthy_view, status_from_view};
 
     #[test]
     fn node_has_joined_once_it_votes() {

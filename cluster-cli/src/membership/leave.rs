@@ -4,14 +4,14 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
-use super::departures::{self, Departures, DepartingNode};
+use super::departures::{self, DepartingNode, Departures};
 use crate::{
     args::ChangeOptions,
     client::Client,
-    failure::{Failure, CliResult},
-    progress::Progress,
-    diagnostics::{parse_info, info_number},
     connection::Connection,
+    diagnostics::{info_number, parse_info},
+    failure::{CliResult, Failure},
+    progress::Progress,
 };
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -57,7 +57,11 @@ async fn send_forget(client: &mut Client, node: &DepartingNode, timeout: Duratio
     }
 }
 
-async fn wait_until_removed(client: &mut Client, node: &DepartingNode, timeout: Duration) -> CliResult {
+async fn wait_until_removed(
+    client: &mut Client,
+    node: &DepartingNode,
+    timeout: Duration,
+) -> CliResult {
     let deadline = Instant::now() + timeout;
     loop {
         let reason = match is_fully_removed(client, node).await {

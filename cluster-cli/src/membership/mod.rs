@@ -7,8 +7,8 @@
 mod departures;
 pub mod join;
 mod leave;
-mod replace;
 mod placement;
+mod replace;
 mod shards;
 
 use std::collections::BTreeMap;
@@ -19,7 +19,7 @@ use serde_json::json;
 pub use self::replace::replace_node;
 pub use self::shards::{add_shard, remove_shard};
 use self::{
-    departures::{Departures, DepartingNode},
+    departures::{DepartingNode, Departures},
     join::{JoinTarget, invite, wait_until_joined},
     leave::forget,
     placement::{FailureDomain, colocation_penalty, place_nodes},
@@ -27,18 +27,18 @@ use self::{
 use crate::{
     address::Address,
     args::{AddNode, ChangeOptions, RemoveNode},
+    candidate::{JoinState, NewNode, inspect_joining, while_restarting},
     client::Client,
     confirm::confirm,
-    endpoint::Endpoint,
-    failure::{Failure, CliResult},
-    naming::{ResolveName, is_node, shard_letter},
-    output::{print_line, eprint_line},
-    progress::Progress,
-    candidate::{JoinState, NewNode, inspect_joining, while_restarting},
+    connection::{Connection, ReplyExt},
     diagnostics::parse_info,
+    endpoint::Endpoint,
+    failure::{CliResult, Failure},
+    naming::{ResolveName, is_node, shard_letter},
+    output::{eprint_line, print_line},
+    progress::Progress,
     table::pluralize,
     view::{Member, View},
-    connection::{Connection, ReplyExt},
 };
 
 /// Runs `add-node`.
@@ -77,8 +77,10 @@ pub async fn add_node(args: &AddNode) -> CliResult {
         invite(&mut client, node, JoinTarget::Shard(&view.shards[*position].id)).await?;
     }
     wait_unless_detached(&mut client, &nodes, args.timeout, options).await?;
-    let (count, how) =
-        (pluralize(nodes.len() as u64, "node"), if options.detach { "are joining" } else { "joined" });
+    let (count, how) = (
+        pluralize(nodes.len() as u64, "node"),
+        if options.detach { "are joining" } else { "joined" },
+    );
     print_done(options, &format!("{count} {how}"));
     Ok(())
 }
@@ -189,8 +191,10 @@ fn listed_node(line: &str) -> Option<Endpoint> {
 /// Chooses a shard for each node: the smallest first, spreading hosts and zones. Nodes that joined
 /// in an earlier run do not count as members, so that a rerun makes the same choice.
 fn choose_shards(nodes: &[NewNode], view: &View) -> Vec<usize> {
-    let site =
-        |member: &Member| FailureDomain { host: member.address.host.clone(), zone: member.zone.clone() };
+    let site = |member: &Member| FailureDomain {
+        host: member.address.host.clone(),
+        zone: member.zone.clone(),
+    };
     let is_old = |member: &&Member| nodes.iter().all(|node| node.id() != member.id);
     let sites = view.shards.iter().map(|shard| shard.members.iter().filter(is_old).map(site));
     let shards: Vec<Vec<FailureDomain>> = sites.map(Iterator::collect).collect();
@@ -205,7 +209,9 @@ fn site_of(node: &NewNode) -> FailureDomain {
 fn sizes_after(view: &View, placements: &[usize]) -> Vec<(usize, usize)> {
     let joining = |position: usize| placements.iter().filter(|seat| **seat == position).count();
     let places = (0..view.shards.len()).filter(|position| joining(*position) > 0);
-    places.map(|position| (position, view.shards[position].members.len() + joining(position))).collect()
+    places
+        .map(|position| (position, view.shards[position].members.len() + joining(position)))
+        .collect()
 }
 
 /// Waits until the nodes have joined, unless `--detach` is set.

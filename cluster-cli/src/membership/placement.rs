@@ -41,7 +41,8 @@ pub fn place_nodes(new_nodes: &[FailureDomain], shards: &[Vec<FailureDomain>]) -
     }
     let total = |placements: &[usize]| -> usize {
         let shard = |index: usize| {
-            let joining = placements.iter().zip(new_nodes).filter(move |(placement, _)| **placement == index);
+            let joining =
+                placements.iter().zip(new_nodes).filter(move |(placement, _)| **placement == index);
             colocation_penalty(shards[index].iter().chain(joining.map(|(_, site)| site)))
         };
         (0..shards.len()).map(shard).sum()
@@ -88,9 +89,15 @@ mod tests {
     #[test]
     fn nodes_of_a_shard_are_on_different_hosts_and_in_different_zones() {
         assert_eq!(place_nodes(&sites("a b"), &[sites("a"), sites("b")]), [1, 0]);
-        assert_eq!(place_nodes(&sites("c/east d/west"), &[sites("a/east"), sites("b/west")]), [1, 0]);
+        assert_eq!(
+            place_nodes(&sites("c/east d/west"), &[sites("a/east"), sites("b/west")]),
+            [1, 0]
+        );
         // A host in common is worse than a zone in common.
-        assert_eq!(place_nodes(&sites("a/east d/east"), &[sites("a/west"), sites("b/east")]), [1, 0]);
+        assert_eq!(
+            place_nodes(&sites("a/east d/east"), &[sites("a/west"), sites("b/east")]),
+            [1, 0]
+        );
     }
 
     #[test]

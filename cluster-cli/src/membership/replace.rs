@@ -6,15 +6,15 @@
 use quoris_topology::SHARD_MEMBERS_MAX;
 
 use super::{
-    Departures, JoinTarget, DepartingNode, Plan, print_done, forget, invite, resolve_departing, open, require_free_for,
-    wait_unless_detached,
+    DepartingNode, Departures, JoinTarget, Plan, forget, invite, open, print_done,
+    require_free_for, resolve_departing, wait_unless_detached,
 };
 use crate::{
     args::ReplaceNode,
-    client::Client,
-    failure::{Failure, CliResult},
-    naming::{is_node, shard_letter},
     candidate::{NewNode, inspect_joining},
+    client::Client,
+    failure::{CliResult, Failure},
+    naming::{is_node, shard_letter},
     view::View,
 };
 
@@ -36,13 +36,19 @@ pub async fn replace_node(args: &ReplaceNode) -> CliResult {
     }
     let is_full = shard.members.len() >= SHARD_MEMBERS_MAX && !is_new_member;
     if is_full && !is_old_member {
-        return Err(Failure::refused(format!("shard {} already has the maximum number of nodes", shard_letter(home))));
+        return Err(Failure::refused(format!(
+            "shard {} already has the maximum number of nodes",
+            shard_letter(home)
+        )));
     }
     let mut plan = Plan::default();
     plan.step(format!("{} joins shard {} and catches up", args.new, shard_letter(home)));
     plan.step(format!("{} leaves it permanently", old.address));
     if is_full {
-        plan.notes.push(format!("the shard has the maximum number of nodes, so {} leaves first", old.address));
+        plan.notes.push(format!(
+            "the shard has the maximum number of nodes, so {} leaves first",
+            old.address
+        ));
     }
     if !plan.confirm(options)? {
         return Ok(());
@@ -57,7 +63,8 @@ pub async fn replace_node(args: &ReplaceNode) -> CliResult {
     // If NEW has the address of OLD, then OLD is gone and has no vote to keep in the meantime.
     let keeps_old = is_old_member && !is_full && old.address != new.address;
     if keeps_old && options.detach {
-        let rest = "once it has caught up, run the command again without --detach to remove the old node";
+        let rest =
+            "once it has caught up, run the command again without --detach to remove the old node";
         print_done(options, &format!("{} is joining; {rest}", args.new));
         return Ok(());
     }
@@ -103,7 +110,8 @@ fn validate(
         )));
     }
     let successor = departures.get(&old.id).map(|departure| departure.successor.as_str());
-    let is_replaced = successor.is_some_and(|id| id.is_empty() || view.shard_index_of(id).is_some());
+    let is_replaced =
+        successor.is_some_and(|id| id.is_empty() || view.shard_index_of(id).is_some());
     if view.shard_index_of(&old.id).is_none() && is_replaced {
         return Err(Failure::refused(format!(
             "{name} has already left the cluster; use `cluster-cli add-node`"

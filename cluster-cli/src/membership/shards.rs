@@ -1,20 +1,20 @@
 //! `cluster-cli add-shard` and `remove-shard`, including the slot migrations that they need.
 
 use super::{
-    Departures, JoinTarget, DepartingNode, Plan, colocation_penalty, print_done, forget, invite, open, require_free_for, wait_unless_detached,
-    site_of, wait_until_joined,
+    DepartingNode, Departures, JoinTarget, Plan, colocation_penalty, forget, invite, open,
+    print_done, require_free_for, site_of, wait_unless_detached, wait_until_joined,
 };
 use crate::{
     args::{AddShard, ChangeOptions, RemoveShard},
+    candidate::{NewNode, inspect_joining},
     client::Client,
-    failure::{Code, Failure, CliResult},
+    failure::{CliResult, Code, Failure},
     jobs::{
         job::list,
         watch::{require_success, watch},
     },
     naming::{ResolveName, shard_letter},
     progress::Progress,
-    candidate::{NewNode, inspect_joining},
     reshard::{
         PlanningState,
         balance::{Costs, Move, rebalance},
@@ -30,7 +30,8 @@ const TOLERANCE: f64 = 0.0;
 /// Runs `add-shard`.
 pub async fn add_shard(args: &AddShard) -> CliResult {
     let options = &args.pace;
-    let PlanningState { mut client, view, owners } = PlanningState::fetch(open(options).await?).await?;
+    let PlanningState { mut client, view, owners } =
+        PlanningState::fetch(open(options).await?).await?;
     if !matches!(args.nodes.len(), 1 | 3 | 5) {
         return Err(Failure::refused("a shard must have 1, 3 or 5 nodes"));
     }
@@ -63,14 +64,14 @@ pub async fn add_shard(args: &AddShard) -> CliResult {
         plan.step(describe(&after, &moves));
     }
     if colocation_penalty(&nodes.iter().map(site_of).collect::<Vec<_>>()) > 0 {
-        plan.notes
-            .push("some of these nodes share a host or zone, and would fail together".into());
+        plan.notes.push("some of these nodes share a host or zone, and would fail together".into());
     }
     if !plan.confirm(options)? {
         return Ok(());
     }
     let (first, others) = nodes.split_first().expect("clap requires at least one node");
-    let home = existing.map_or(JoinTarget::NewShard, |index| JoinTarget::Shard(&view.shards[index].id));
+    let home =
+        existing.map_or(JoinTarget::NewShard, |index| JoinTarget::Shard(&view.shards[index].id));
     invite(&mut client, first, home).await?;
     // The others can only join a shard that has a leader.
     let mut progress = Progress::new(options.output.json);
@@ -146,7 +147,8 @@ fn planned(nodes: &[NewNode]) -> Shard {
 /// Runs `remove-shard`.
 pub async fn remove_shard(args: &RemoveShard) -> CliResult {
     let options = &args.pace;
-    let PlanningState { mut client, view, owners } = PlanningState::fetch(open(options).await?).await?;
+    let PlanningState { mut client, view, owners } =
+        PlanningState::fetch(open(options).await?).await?;
     let departures = Departures::fetch(&mut client).await?;
     let id = shard_to_remove(&args.shard, &view, &departures)?;
     let mut plan = Plan::default();
@@ -155,9 +157,7 @@ pub async fn remove_shard(args: &RemoveShard) -> CliResult {
     let mut nodes: Vec<DepartingNode> = last.map(|last| last.node.clone()).into_iter().collect();
     let size = if let Some(index) = view.shards.iter().position(|shard| shard.id == id) {
         if view.shards.len() == 1 {
-            return Err(Failure::refused(
-                "cannot remove the only shard",
-            ));
+            return Err(Failure::refused("cannot remove the only shard"));
         }
         let moves = plan_drain(&id, &view, &owners);
         if !moves.is_empty() {
@@ -167,7 +167,10 @@ pub async fn remove_shard(args: &RemoveShard) -> CliResult {
         let mut members: Vec<&Member> = view.shards[index].members.iter().collect();
         members.sort_by_key(|member| std::cmp::Reverse(member.role));
         let size = pluralize(members.len() as u64, "node");
-        plan.step(format!("then the {size} of shard {} leave the cluster permanently", shard_letter(index)));
+        plan.step(format!(
+            "then the {size} of shard {} leave the cluster permanently",
+            shard_letter(index)
+        ));
         nodes.extend(members.into_iter().map(DepartingNode::from_member));
         size
     } else {
@@ -177,12 +180,16 @@ pub async fn remove_shard(args: &RemoveShard) -> CliResult {
     if !plan.confirm(options)? {
         return Ok(());
     }
-    let mut client = move_slots(client, &id, |view, owners| plan_drain(&id, view, owners), options).await?;
+    let mut client =
+        move_slots(client, &id, |view, owners| plan_drain(&id, view, owners), options).await?;
     if options.detach {
         return Ok(());
     }
     forget(&mut client, &nodes, args.timeout, options).await?;
-    print_done(options, &format!("{size} removed; stop them, or run CLUSTER RESET to reuse them as empty nodes"));
+    print_done(
+        options,
+        &format!("{size} removed; stop them, or run CLUSTER RESET to reuse them as empty nodes"),
+    );
     Ok(())
 }
 

@@ -19,23 +19,22 @@ use self::reconcile::{NodeState, ObservedNode, Step, is_desired, next_step};
 use crate::{
     address::Address,
     args::{
-        AuthOptions, AddNode, AddShard, ConfirmOptions, BalanceMetric, Operate, Output, ChangeOptions, Rebalance, RemoveNode,
-        RemoveShard, ReplaceNode,
+        AddNode, AddShard, AuthOptions, BalanceMetric, ChangeOptions, ConfirmOptions, Operate,
+        Output, Rebalance, RemoveNode, RemoveShard, ReplaceNode,
     },
+    candidate::{self, NewNode},
     check::require_healthy,
     client::Client,
-    create,
+    connection::Connection,
+    create, diagnostics,
     endpoint::Endpoint,
-    failure::{Code, Failure, CliResult},
+    failure::{CliResult, Code, Failure},
     membership,
     output::eprint_line,
     progress::Progress,
-    candidate::{self, NewNode},
     reshard,
     stop::ShutdownSignals,
-    diagnostics,
     view::View,
-    connection::Connection,
 };
 
 /// The timeouts for a step that transfers no data and for one that does.
@@ -113,7 +112,8 @@ impl Controller<'_> {
         loop {
             match self.reconcile().await {
                 Ok(None) => {
-                    (deadline, settled) = (Instant::now() + RETRY_TIMEOUT, Instant::now() + STEP_TIMEOUT);
+                    (deadline, settled) =
+                        (Instant::now() + RETRY_TIMEOUT, Instant::now() + STEP_TIMEOUT);
                 }
                 Ok(Some(Idle::Done(text))) => {
                     eprint_line(text);
@@ -146,22 +146,25 @@ impl Controller<'_> {
             return Ok(Some(Idle::Blocked(conflict)));
         }
         let contact = contact_node(&observed, &nodes);
-        let waiting = match next_step(&observed, view.as_ref(), self.shard_size, self.resets_removed) {
-            Step::Done => None,
-            Step::Wait(reason) => Some(format!("waiting: {reason}")),
-            step => {
-                self.resets_removed |= matches!(step, Step::RemoveShard(_));
-                execute(step, contact, &nodes, self.args).await?;
-                return Ok(None);
-            }
-        };
+        let waiting =
+            match next_step(&observed, view.as_ref(), self.shard_size, self.resets_removed) {
+                Step::Done => None,
+                Step::Wait(reason) => Some(format!("waiting: {reason}")),
+                step => {
+                    self.resets_removed |= matches!(step, Step::RemoveShard(_));
+                    execute(step, contact, &nodes, self.args).await?;
+                    return Ok(None);
+                }
+            };
         self.resets_removed &= waiting.is_some() && view.is_none();
         let has_only_intended_members =
             view.is_some_and(|view| view.members().all(|member| is_desired(member, &observed)));
         let idle = match waiting {
             Some(reason) if !has_only_intended_members => Idle::Blocked(reason),
             waiting => match require_healthy(&diagnostics::collect(contact, password).await?) {
-                Ok(()) => Idle::Done(waiting.unwrap_or("the cluster is in the desired state".into())),
+                Ok(()) => {
+                    Idle::Done(waiting.unwrap_or("the cluster is in the desired state".into()))
+                }
                 Err(problems) => {
                     let waiting = waiting.map_or_else(String::new, |reason| format!("; {reason}"));
                     let text = format!("the cluster is not healthy: {problems}{waiting}");
@@ -175,7 +178,8 @@ impl Controller<'_> {
 
 /// Names two nodes that belong to different clusters. Any step could then change the wrong cluster.
 fn cluster_conflict(observed: &[ObservedNode], nodes: &[Endpoint]) -> Option<String> {
-    let members = nodes.iter().zip(observed).filter(|(_, it)| matches!(it.state, NodeState::Member(_)));
+    let members =
+        nodes.iter().zip(observed).filter(|(_, it)| matches!(it.state, NodeState::Member(_)));
     let mut members = members.map(|(node, _)| node);
     let first = members.next()?;
     let other = members.find(|node| node.seed_cluster() != first.seed_cluster())?;
@@ -191,7 +195,10 @@ fn contact_node<'a>(observed: &[ObservedNode], nodes: &'a [Endpoint]) -> &'a End
 }
 
 /// Inspects every address, and fetches the view of the first member's cluster.
-async fn observe(nodes: &[Endpoint], password: Option<&str>) -> CliResult<(Vec<ObservedNode>, Option<View>)> {
+async fn observe(
+    nodes: &[Endpoint],
+    password: Option<&str>,
+) -> CliResult<(Vec<ObservedNode>, Option<View>)> {
     let states = join_all(nodes.iter().map(|node| observe_node(node, password))).await;
     let mut observed = Vec::new();
     for (node, state) in nodes.iter().zip(states) {
@@ -253,7 +260,9 @@ async fn reset_node(node: &Endpoint, password: Option<&str>) -> CliResult {
         Ok(NodeState::Empty(_))
     ) {
         if Instant::now() >= deadline {
-            return Err(Failure::unfinished(format!("{node} did not come back after CLUSTER RESET; see its log")));
+            return Err(Failure::unfinished(format!(
+                "{node} did not come back after CLUSTER RESET; see its log"
+            )));
         }
         sleep(backoff.next_delay()).await;
     }
@@ -297,11 +306,23 @@ async fn execute(step: Step, node: &Endpoint, inspected: &[Endpoint], args: &Ope
         }
         Step::Replace(old, new) => {
             let new = endpoint(&new);
-            membership::replace_node(&ReplaceNode { old, new, timeout: catch_up_timeout, pace: options() }).await
+            membership::replace_node(&ReplaceNode {
+                old,
+                new,
+                timeout: catch_up_timeout,
+                pace: options(),
+            })
+            .await
         }
         Step::Join(nodes) => {
             let (nodes, options) = (endpoints(&nodes), options());
-            membership::add_node(&AddNode { nodes, shard: None, timeout: catch_up_timeout, pace: options }).await
+            membership::add_node(&AddNode {
+                nodes,
+                shard: None,
+                timeout: catch_up_timeout,
+                pace: options,
+            })
+            .await
         }
         Step::AddShard(nodes) => {
             let (nodes, options) = (endpoints(&nodes), options());

@@ -68,7 +68,12 @@ pub enum Step {
 
 /// Returns the next step towards shards of `shard_size` nodes. `view` is the cluster's topology, if
 /// a cluster exists. `resets_removed` allows removed nodes to be reused.
-pub fn next_step(nodes: &[ObservedNode], view: Option<&View>, shard_size: usize, resets_removed: bool) -> Step {
+pub fn next_step(
+    nodes: &[ObservedNode],
+    view: Option<&View>,
+    shard_size: usize,
+    resets_removed: bool,
+) -> Step {
     let unreachable = nodes.iter().find_map(ObservedNode::unreachable_reason);
     if nodes.len() == 1 && view.is_none() && !nodes[0].is_empty() {
         // A single node is a complete cluster and may have keys. An empty one may be waiting to
@@ -82,7 +87,8 @@ pub fn next_step(nodes: &[ObservedNode], view: Option<&View>, shard_size: usize,
             node.address
         ));
     }
-    if let Some(node) = nodes.iter().find(|node| resets_removed && node.state == NodeState::Removed) {
+    if let Some(node) = nodes.iter().find(|node| resets_removed && node.state == NodeState::Removed)
+    {
         return Step::Reset(node.address.clone());
     }
     let Some(view) = view else {
@@ -97,8 +103,7 @@ pub fn next_step(nodes: &[ObservedNode], view: Option<&View>, shard_size: usize,
     };
     let empty: Vec<&ObservedNode> = nodes.iter().filter(|node| node.is_empty()).collect();
     // These were invited but have not accepted their plan. They may all be needed for a quorum.
-    let is_invited =
-        |node: &&ObservedNode| matches!(&node.state, NodeState::Empty(id) if view.shard_index_of(id).is_some());
+    let is_invited = |node: &&ObservedNode| matches!(&node.state, NodeState::Empty(id) if view.shard_index_of(id).is_some());
     let invited: Vec<Address> =
         nodes.iter().filter(is_invited).map(|node| node.address.clone()).collect();
     if !invited.is_empty() {
@@ -158,8 +163,10 @@ fn scale_in(
         |shard: &Shard| shard.members.iter().filter(|member| !is_desired(member, nodes)).count();
     let undesired = view.members().find(|member| !is_desired(member, nodes))?;
     // An unreachable address could be this very member, recorded under another address.
-    let is_known = |node: &ObservedNode| view.members().any(|member| member.address == node.address);
-    let unknown = nodes.iter().filter(|node| !is_known(node)).find_map(ObservedNode::unreachable_reason);
+    let is_known =
+        |node: &ObservedNode| view.members().any(|member| member.address == node.address);
+    let unknown =
+        nodes.iter().filter(|node| !is_known(node)).find_map(ObservedNode::unreachable_reason);
     if let Some(reason) = unknown {
         return Some(Step::Wait(format!("{reason}; it may be {}", undesired.address)));
     }
@@ -179,14 +186,21 @@ fn scale_in(
 
 /// Returns the step for empty nodes. The list is ordered shard by shard, so consecutive empty nodes
 /// form a new shard.
-fn scale_out(nodes: &[ObservedNode], view: &View, empty: &[&ObservedNode], shard_size: usize) -> Option<Step> {
+fn scale_out(
+    nodes: &[ObservedNode],
+    view: &View,
+    empty: &[&ObservedNode],
+    shard_size: usize,
+) -> Option<Step> {
     let missing = view.shards.iter().map(|shard| shard_size.saturating_sub(shard.members.len()));
     let joining: Vec<Address> =
         empty.iter().take(missing.sum()).map(|node| node.address.clone()).collect();
     if !joining.is_empty() {
         return Some(Step::Join(joining));
     }
-    if let Some(shard) = nodes.chunks(shard_size).find(|shard| shard.iter().all(ObservedNode::is_empty)) {
+    if let Some(shard) =
+        nodes.chunks(shard_size).find(|shard| shard.iter().all(ObservedNode::is_empty))
+    {
         return Some(Step::AddShard(addresses(shard)));
     }
     view.shards.iter().any(|shard| shard.slots.is_empty()).then_some(Step::Rebalance)
@@ -233,7 +247,10 @@ mod tests {
     fn cluster_is_formed_once_all_nodes_are_up() {
         let first = |states| next_step(&observed_nodes(&healthy_view(), states), None, 3, true);
         assert_eq!(first("eeeeee"), Step::Form(at(&[7000, 7001, 7002])));
-        assert_eq!(next_step(&observed_nodes(&healthy_view(), "ee"), None, 1, true), Step::Form(at(&[7000, 7001])));
+        assert_eq!(
+            next_step(&observed_nodes(&healthy_view(), "ee"), None, 1, true),
+            Step::Form(at(&[7000, 7001]))
+        );
         assert_eq!(next_step(&observed_nodes(&healthy_view(), "x"), None, 1, true), Step::Done);
         assert!(matches!(first("ees"), Step::Wait(_)));
         assert!(matches!(first("eex"), Step::Wait(_)));
@@ -290,6 +307,9 @@ mod tests {
         assert_eq!(step, Step::Join(vec![gone]));
         let mut view = healthy_view();
         view.shards[1].slots.clear();
-        assert_eq!(next_step(&observed_nodes(&view, "mmmmmm"), Some(&view), 3, true), Step::Rebalance);
+        assert_eq!(
+            next_step(&observed_nodes(&view, "mmmmmm"), Some(&view), 3, true),
+            Step::Rebalance
+        );
     }
 }

@@ -9,10 +9,10 @@ use tokio::time::sleep;
 use super::balance::Costs;
 use crate::{
     args::BalanceMetric,
-    endpoint::Endpoint,
-    failure::{Failure, CliResult},
-    view::{SLOT_COUNT, Shard, View},
     connection::{Connection, DEFAULT_TIMEOUT, ReplyExt, is_unknown_command, reply_error},
+    endpoint::Endpoint,
+    failure::{CliResult, Failure},
+    view::{SLOT_COUNT, Shard, View},
 };
 
 const ALL_SLOTS: [&str; 5] = ["CLUSTER", "SLOT-STATS", "SLOTSRANGE", "0", "16383"];
@@ -44,9 +44,9 @@ pub async fn costs(
 async fn slot_stats(view: &View, password: Option<&str>, field: &str) -> CliResult<Vec<u64>> {
     let owners = view.shards.iter().filter(|shard| !shard.slots.is_empty());
     let queries = owners.map(async |shard| -> CliResult<_> {
-        let leader = shard.leader().ok_or_else(|| {
-            Failure::refused("a shard has no leader; see `cluster-cli doctor`")
-        })?;
+        let leader = shard
+            .leader()
+            .ok_or_else(|| Failure::refused("a shard has no leader; see `cluster-cli doctor`"))?;
         Ok((shard, query_leader(&leader.endpoint(), password, shard, field).await?))
     });
     let mut numbers = vec![0; SLOT_COUNT];

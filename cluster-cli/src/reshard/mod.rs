@@ -9,7 +9,7 @@ use self::{balance::Move, start::confirm_and_migrate};
 use crate::{
     args::{BalanceMetric, ChangeOptions, Rebalance, Reshard},
     client::Client,
-    failure::{Failure, CliResult},
+    failure::{CliResult, Failure},
     jobs::job::list,
     naming::{ResolveName, shard_letter},
     output::print_line,
@@ -50,7 +50,9 @@ pub async fn rebalance(args: &Rebalance) -> CliResult {
     let costs = measure::costs(&view, client.password(), args.by, args.during).await?;
     let moves = balance::rebalance(&owners, &weights, &costs, args.threshold / 100.0);
     let even = match args.by {
-        BalanceMetric::Slots => "every shard has its share of the slots, including migrations in progress",
+        BalanceMetric::Slots => {
+            "every shard has its share of the slots, including migrations in progress"
+        }
         _ => "no slot migration would improve the balance",
     };
     execute_or_report(&mut client, &view, &moves, &args.pace, even).await

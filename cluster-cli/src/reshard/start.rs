@@ -9,22 +9,27 @@ use crate::{
     args::ChangeOptions,
     client::Client,
     confirm::confirm,
-    failure::{Failure, CliResult},
+    failure::{CliResult, Failure},
     jobs::{
         job::{Job, JobState, list},
         watch::{require_success, watch},
     },
     naming::shard_letter,
-    output::{print_line, eprint_line},
-    table::{pluralize, format_count, format_table},
-    view::{Member, Shard, View, slot_count, format_slots},
+    output::{eprint_line, print_line},
+    table::{format_count, format_table, pluralize},
+    view::{Member, Shard, View, format_slots, slot_count},
 };
 
 /// More ranges than this are counted, not listed.
 const RANGES_SHOWN: usize = 3;
 
 /// Shows the plan, asks for confirmation and migrates the slots.
-pub async fn confirm_and_migrate(client: &mut Client, view: &View, moves: &[Move], options: &ChangeOptions) -> CliResult {
+pub async fn confirm_and_migrate(
+    client: &mut Client,
+    view: &View,
+    moves: &[Move],
+    options: &ChangeOptions,
+) -> CliResult {
     if options.consent.dry_run {
         if options.output.json {
             print_line(plan_json(view, moves));
@@ -36,12 +41,20 @@ pub async fn confirm_and_migrate(client: &mut Client, view: &View, moves: &[Move
     if !options.output.json {
         eprint_line(describe(view, moves));
     }
-    confirm("Migrate these slots? They remain available during the migration.", options.consent.yes)?;
+    confirm(
+        "Migrate these slots? They remain available during the migration.",
+        options.consent.yes,
+    )?;
     migrate(client, view, moves, options).await
 }
 
 /// Migrates the slots and waits for completion, unless `--detach` is set.
-pub async fn migrate(client: &mut Client, view: &View, moves: &[Move], options: &ChangeOptions) -> CliResult {
+pub async fn migrate(
+    client: &mut Client,
+    view: &View,
+    moves: &[Move],
+    options: &ChangeOptions,
+) -> CliResult {
     let ids = start(client, view, moves).await?;
     let as_json = options.output.json;
     if options.detach {
@@ -78,7 +91,9 @@ async fn start(client: &mut Client, view: &View, moves: &[Move]) -> CliResult<Ve
     let jobs = list(client).await?;
     let started: Vec<String> = jobs
         .iter()
-        .filter(|job| !earlier.contains(&job.id) && moves.iter().any(|one| job_matches(job, one, view)))
+        .filter(|job| {
+            !earlier.contains(&job.id) && moves.iter().any(|one| job_matches(job, one, view))
+        })
         .map(|job| job.id.clone())
         .collect();
     if started.len() >= moves.len() {

@@ -7,9 +7,9 @@ use serde::Serialize;
 use tokio::{sync::mpsc::Sender, time::sleep};
 
 use crate::{
+    connection::{Connection, DEFAULT_TIMEOUT, ReplyExt},
     endpoint::Endpoint,
     failure::CliResult,
-    connection::{Connection, DEFAULT_TIMEOUT, ReplyExt},
 };
 
 /// The pause between steps, which limits the scan to a few percent of the node's time.
@@ -63,7 +63,8 @@ pub async fn scan_loop(
             cursor = next.text().unwrap_or_default();
             let is_over = cursor == "0";
             seen += keys.items().len();
-            scan.fraction = if is_over { 1.0 } else { (seen as f64 / total.max(1) as f64).min(0.99) };
+            scan.fraction =
+                if is_over { 1.0 } else { (seen as f64 / total.max(1) as f64).min(0.99) };
             // Keep showing the last complete scan until the next one finishes.
             if (is_first || is_over) && out.send((shard.clone(), scan.clone())).await.is_err() {
                 return Ok(());
@@ -89,7 +90,11 @@ impl BigKeyScan {
             node.pipeline(&requests, keys.len(), DEFAULT_TIMEOUT).await
         };
         let sizes = ask(node, &[b"MEMORY", b"USAGE"], &keys).await?;
-        let smallest = if self.biggest.len() < BIG_KEYS_MAX { 0 } else { self.biggest[BIG_KEYS_MAX - 1].bytes };
+        let smallest = if self.biggest.len() < BIG_KEYS_MAX {
+            0
+        } else {
+            self.biggest[BIG_KEYS_MAX - 1].bytes
+        };
         let sizes = sizes.iter().map(|size| size.as_integer().unwrap_or(0) as u64);
         let mut big: Vec<(u64, &[u8])> =
             sizes.zip(keys).filter(|(bytes, _)| *bytes > smallest).collect();

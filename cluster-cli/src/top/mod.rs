@@ -4,11 +4,11 @@
 //! Their results are collected in a [`model`], and the screen is redrawn after each update or key
 //! press.
 
+mod big_keys;
 mod latency;
 mod model;
 mod sampler;
 mod screen;
-mod big_keys;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -25,20 +25,20 @@ use tokio::{
 };
 
 use self::{
+    big_keys::{ScanUpdate, scan_loop},
     model::Model,
     sampler::{SampleResult, sample_loop},
     screen::{Screen, text},
-    big_keys::{ScanUpdate, scan_loop},
 };
 use crate::{
     address::Address,
     args::Top,
+    diagnostics::{ClusterStatus, fetch_report},
     endpoint::{Endpoint, Identity},
-    failure::{Failure, CliResult},
+    failure::{CliResult, Failure},
     findings::{diagnose, worst_severity},
     output::{print_line, print_text},
     status::summary_line,
-    diagnostics::{ClusterStatus, fetch_report},
     view::{Member, Role, Shard},
 };
 
@@ -128,7 +128,10 @@ impl Monitor {
     fn sync_tasks(&mut self, status: &ClusterStatus) {
         let members: BTreeSet<&Address> =
             status.view.members().map(|member| &member.address).collect();
-        status.view.members().for_each(|member| self.start_sampler(&member.address, member.identity()));
+        status
+            .view
+            .members()
+            .for_each(|member| self.start_sampler(&member.address, member.identity()));
         self.samplers.retain(|node, (_, task)| {
             let stays = members.contains(node);
             if !stays {

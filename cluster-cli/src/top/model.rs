@@ -5,14 +5,14 @@ use std::collections::{BTreeMap, VecDeque};
 use serde::Serialize;
 
 use super::{
+    big_keys::{BIG_KEYS_MAX, BigKey, BigKeyScan},
     latency::Distribution,
     sampler::{Sample, SampleResult},
-    big_keys::{BigKey, BIG_KEYS_MAX, BigKeyScan},
 };
 use crate::{
     address::Address,
+    diagnostics::{ClusterStatus, NodeReport, info_number},
     naming::shard_letter,
-    diagnostics::{NodeReport, ClusterStatus, info_number},
     view::{Member, Role},
 };
 
@@ -171,7 +171,8 @@ impl Model {
         let mut distribution = Distribution::default();
         for node in self.nodes.values() {
             let Ok(now) = &node.now else { continue };
-            totals.clients += info_number(&now.report.server_info, "connected_clients").unwrap_or(0);
+            totals.clients +=
+                info_number(&now.report.server_info, "connected_clients").unwrap_or(0);
             let Some(before) = &node.before else { continue };
             totals.operations += rate(before, now, "total_commands_processed") as u64;
             totals.bytes_in += rate(before, now, "total_net_input_bytes") as u64;
@@ -193,7 +194,8 @@ impl Model {
             let (Some(earlier), Some(slots)) = (&before.slots, &now.slots) else { continue };
             are_counted = true;
             let earlier: BTreeMap<u16, u64> = earlier.iter().copied().collect();
-            let seconds = now.report.requested_at.duration_since(before.report.requested_at).as_secs_f64();
+            let seconds =
+                now.report.requested_at.duration_since(before.report.requested_at).as_secs_f64();
             for (slot, spent) in slots {
                 let spent = spent.saturating_sub(earlier.get(slot).copied().unwrap_or(*spent));
                 let owner = owners.get(usize::from(*slot)).copied().flatten();
@@ -221,7 +223,8 @@ impl Model {
 
 /// Returns the per-second increase of an `INFO` counter.
 fn rate(before: &Sample, now: &Sample, field: &str) -> f64 {
-    let read = |sample: &Sample| info_number::<f64>(&sample.report.server_info, field).unwrap_or(0.0);
+    let read =
+        |sample: &Sample| info_number::<f64>(&sample.report.server_info, field).unwrap_or(0.0);
     let seconds = now.report.requested_at.duration_since(before.report.requested_at).as_secs_f64();
     if seconds == 0.0 { 0.0 } else { ((read(now) - read(before)) / seconds).max(0.0) }
 }
@@ -233,7 +236,7 @@ pub mod fixture {
     use std::time::Duration;
 
     use super::*;
-    use crate::diagnostics::fixture::{status_from_view, healthy_view};
+    use crate::diagnostics::fixture::{healthy_view, status_from_view};
 
     /// Returns six nodes after two samples. The last node failed before the second one.
     pub fn busy() -> Model {
@@ -252,7 +255,9 @@ pub mod fixture {
                     report.server_info.insert(name.into(), count(rate));
                 }
                 report.server_info.insert("connected_clients".into(), "50".into());
-                report.server_info.insert("used_cpu_user".into(), format!("{}", second as f64 * 0.4));
+                report
+                    .server_info
+                    .insert("used_cpu_user".into(), format!("{}", second as f64 * 0.4));
                 let slots = Some(vec![(index as u16 * 3000, second * 20_000)]);
                 let sample =
                     Sample { report, latency: super::super::latency::Histogram::default(), slots };

@@ -12,11 +12,11 @@ use tokio::{
 use super::latency::Histogram;
 use crate::{
     address::Address,
+    connection::Connection,
+    diagnostics::{NodeReport, query_report},
     endpoint::Endpoint,
     failure::CliResult,
     reshard::measure,
-    diagnostics::{NodeReport, query_report},
-    connection::Connection,
 };
 
 /// Fetches the candidates for hot slots: those with the most CPU time since the node started.

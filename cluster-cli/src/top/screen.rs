@@ -11,8 +11,8 @@ use ratatui::{
 };
 
 use super::{
-    model::{HotSlot, Row, Totals},
     big_keys::BigKey,
+    model::{HotSlot, Row, Totals},
 };
 use crate::{
     table::{format_bytes, format_count},

@@ -21,7 +21,9 @@ impl FakeJob {
     pub fn read(words: &[&str], plan: &Plan, number: usize) -> Vec<Self> {
         let mut jobs = Vec::new();
         for block in words.split(|word| *word == "SLOTSRANGE").skip(1) {
-            let [bounds @ .., "NODE", node] = block else { panic!("unexpected arguments {words:?}") };
+            let [bounds @ .., "NODE", node] = block else {
+                panic!("unexpected arguments {words:?}")
+            };
             let node = plan.node(node.parse().expect("an id")).expect("a node of the cluster");
             let slot = |word: &str| word.parse::<u16>().expect("a slot");
             let (bounds, []) = bounds.as_chunks::<2>() else { panic!("half a range in {words:?}") };

@@ -1,9 +1,9 @@
 //! Runs the `cluster-cli` binary against fake nodes, and checks its output, exit codes and handling
 //! of failures.
 
-mod scaling;
 mod fake;
 mod fake_migrations;
+mod scaling;
 
 use fake::{FakeNodes, PlanBehavior, cluster_cli, text};
 use serde_json::Value;
@@ -39,7 +39,12 @@ async fn a_second_create_changes_nothing_and_succeeds() {
 
 #[tokio::test]
 async fn disconnect_after_accepting_plan_is_retried() {
-    let nodes = FakeNodes::start(&[PlanBehavior::Accept, PlanBehavior::Disconnect, PlanBehavior::Disconnect]).await;
+    let nodes = FakeNodes::start(&[
+        PlanBehavior::Accept,
+        PlanBehavior::Disconnect,
+        PlanBehavior::Disconnect,
+    ])
+    .await;
     let output = nodes.create(&[]).await;
     assert_eq!(output.status.code(), Some(0), "{}", text(&output));
     assert_eq!(nodes.formed_count(), 3);
@@ -47,7 +52,8 @@ async fn disconnect_after_accepting_plan_is_retried() {
 
 #[tokio::test]
 async fn node_that_rejects_plan_is_reported() {
-    let nodes = FakeNodes::start(&[PlanBehavior::Accept, PlanBehavior::Reject, PlanBehavior::Accept]).await;
+    let nodes =
+        FakeNodes::start(&[PlanBehavior::Accept, PlanBehavior::Reject, PlanBehavior::Accept]).await;
     let output = nodes.create(&[]).await;
     assert_eq!(output.status.code(), Some(5), "{}", text(&output));
     let printed = text(&output);

@@ -25,24 +25,24 @@ use std::time::Duration;
 use hyper::StatusCode;
 use quoris_config::reference;
 use quoris_config::table::GROUPS;
+use quoris_diagnostics::COMMANDS;
+use quoris_diagnostics::address::Address;
+use quoris_diagnostics::endpoint::{Endpoint, Identity};
+use quoris_diagnostics::job::{self, STATUS_COMMAND};
+use quoris_diagnostics::json::status_json;
+use quoris_diagnostics::status::{ClusterStatus, NodeReport};
 use quoris_gateway::metrics::Member;
 use quoris_resp::Reply;
-use quoris_survey::COMMANDS;
-use quoris_survey::address::Address;
-use quoris_survey::json::status_json;
-use quoris_survey::endpoint::{Endpoint, Identity};
-use quoris_survey::job::{self, STATUS_COMMAND};
-use quoris_survey::status::{NodeReport, ClusterStatus};
 use serde::{Deserialize, Serialize, Serializer};
 use serde_json::json;
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout};
 
-use crate::node_registry::NodeRegistry;
 use crate::csrf;
 use crate::json::Json;
-use crate::resp_client::{Command, Credentials, Route, ClientError, run_commands};
+use crate::node_registry::NodeRegistry;
+use crate::resp_client::{ClientError, Command, Credentials, Route, run_commands};
 
 const SESSION_IDLE_TIMEOUT: Duration = Duration::from_hours(1);
 /// A login beyond this limit evicts the least recently used session.
@@ -108,7 +108,12 @@ fn as_json<S: Serializer>(replies: &Vec<Reply>, serializer: S) -> Result<S::Ok, 
 
 impl Api {
     pub(crate) fn new(registry: NodeRegistry, token_source: TokenSource, outbound: usize) -> Self {
-        Api { registry, token_source, sessions: Mutex::default(), outbound: Semaphore::new(outbound) }
+        Api {
+            registry,
+            token_source,
+            sessions: Mutex::default(),
+            outbound: Semaphore::new(outbound),
+        }
     }
 
     fn sessions(&self) -> std::sync::MutexGuard<'_, BTreeMap<String, Session>> {
@@ -116,8 +121,15 @@ impl Api {
     }
 
     /// Creates a session if a local node accepts the credentials.
-    pub(crate) async fn login(&self, body: &[u8], peer: SocketAddr, host: Option<&str>) -> ApiResponse {
-        let Ok(Login { user, password }) = serde_json::from_slice(body) else { return malformed_request() };
+    pub(crate) async fn login(
+        &self,
+        body: &[u8],
+        peer: SocketAddr,
+        host: Option<&str>,
+    ) -> ApiResponse {
+        let Ok(Login { user, password }) = serde_json::from_slice(body) else {
+            return malformed_request();
+        };
         let user = user.filter(|user| !user.is_empty());
         let credentials =
             password.map(|password| (user.unwrap_or_else(|| "default".to_owned()), password));
@@ -152,12 +164,18 @@ impl Api {
     }
 
     /// The DNS rebinding check for a request that was addressed to the name `host`.
-    pub(crate) async fn check_host(&self, host: Option<&str>, user: &str) -> Result<(), ApiResponse> {
+    pub(crate) async fn check_host(
+        &self,
+        host: Option<&str>,
+        user: &str,
+    ) -> Result<(), ApiResponse> {
         let Some(host) = host else { return Ok(()) };
         match self.registry.accepts_host(host, user).await {
             Some(true) => Ok(()),
             Some(false) => Err(error_response(StatusCode::FORBIDDEN, csrf::HOST_DENIED)),
-            None => Err(error_response(StatusCode::SERVICE_UNAVAILABLE, "This node is not responding.")),
+            None => {
+                Err(error_response(StatusCode::SERVICE_UNAVAILABLE, "This node is not responding."))
+            }
         }
     }
 
@@ -165,7 +183,9 @@ impl Api {
     /// expired.
     fn session_credentials(&self, session: &str) -> Option<Credentials> {
         let mut sessions = self.sessions();
-        let session = sessions.get_mut(session).filter(|session| session.last_used.elapsed() < SESSION_IDLE_TIMEOUT)?;
+        let session = sessions
+            .get_mut(session)
+            .filter(|session| session.last_used.elapsed() < SESSION_IDLE_TIMEOUT)?;
         session.last_used = Instant::now();
         Some(session.credentials.clone())
     }
@@ -220,7 +240,8 @@ impl Api {
             let (api, credentials) = (Arc::clone(self), credentials.clone());
             let commands = Arc::clone(&commands);
             asked.spawn(async move {
-                let result = api.run_on_member(&member, &credentials, peer, &commands, timeout_ms).await;
+                let result =
+                    api.run_on_member(&member, &credentials, peer, &commands, timeout_ms).await;
                 let (replies, error) = match result {
                     Ok(replies) => (replies, None),
                     Err(error) => (Vec::new(), Some(error)),
@@ -233,17 +254,26 @@ impl Api {
 
     /// Returns the cluster status in the format of `cluster-cli status --json`, plus the `INFO`
     /// fields of every node that responds.
-    pub(crate) async fn cluster_status(self: &Arc<Self>, session: &str, peer: SocketAddr) -> ApiResponse {
+    pub(crate) async fn cluster_status(
+        self: &Arc<Self>,
+        session: &str,
+        peer: SocketAddr,
+    ) -> ApiResponse {
         let Some(credentials) = self.session_credentials(session) else { return session_expired() };
         let members = self.registry.members().await;
         let to_args = |command: &[&str]| command.iter().map(|word| (*word).to_owned()).collect();
         let mut commands: Vec<Command> = COMMANDS.iter().map(|command| to_args(command)).collect();
         commands.push(to_args(&STATUS_COMMAND));
         let asked = Instant::now();
-        let results = self.run_on_members(members.clone(), &credentials, peer, commands, STATUS_TIMEOUT_MS).await;
+        let results = self
+            .run_on_members(members.clone(), &credentials, peer, commands, STATUS_TIMEOUT_MS)
+            .await;
         let local_ids = self.registry.running_ids();
-        let is_auth_error = |text: &str| text.starts_with("WRONGPASS") || text.starts_with("NOAUTH");
-        let is_logged_out = |it: &NodeReplies| local_ids.contains(&it.id) && it.error.as_deref().is_some_and(is_auth_error);
+        let is_auth_error =
+            |text: &str| text.starts_with("WRONGPASS") || text.starts_with("NOAUTH");
+        let is_logged_out = |it: &NodeReplies| {
+            local_ids.contains(&it.id) && it.error.as_deref().is_some_and(is_auth_error)
+        };
         if results.iter().any(is_logged_out) {
             self.sessions().remove(session);
             return session_expired();
@@ -283,9 +313,13 @@ impl Api {
         commands: &[Command],
         timeout_ms: u64,
     ) -> Result<Vec<Reply>, ApiResponse> {
-        let stream = self.registry.running_ids().iter().find_map(|id| self.registry.connect(id, peer));
+        let stream =
+            self.registry.running_ids().iter().find_map(|id| self.registry.connect(id, peer));
         let Some(stream) = stream else {
-            return Err(error_response(StatusCode::SERVICE_UNAVAILABLE, "No node is running in this process."));
+            return Err(error_response(
+                StatusCode::SERVICE_UNAVAILABLE,
+                "No node is running in this process.",
+            ));
         };
         let result = run_commands(Route::Local(stream), credentials, commands);
         match timeout(Duration::from_millis(timeout_ms), result).await {
@@ -293,11 +327,15 @@ impl Api {
             Ok(Err(ClientError::Rejected(text))) if text.starts_with("DENIED") => {
                 Err(error_response(StatusCode::FORBIDDEN, &text))
             }
-            Ok(Err(ClientError::Rejected(text))) => Err(error_response(StatusCode::UNAUTHORIZED, &text)),
+            Ok(Err(ClientError::Rejected(text))) => {
+                Err(error_response(StatusCode::UNAUTHORIZED, &text))
+            }
             Ok(Err(ClientError::Io(error))) => {
                 Err(error_response(StatusCode::SERVICE_UNAVAILABLE, &error.to_string()))
             }
-            Err(_) => Err(error_response(StatusCode::SERVICE_UNAVAILABLE, "This node is not responding.")),
+            Err(_) => {
+                Err(error_response(StatusCode::SERVICE_UNAVAILABLE, "This node is not responding."))
+            }
         }
     }
 
@@ -348,7 +386,11 @@ impl Api {
 }
 
 /// Parses one node's replies to the status commands.
-fn parse_report(replies: &[Reply], member: Option<&Member>, asked: Instant) -> Result<NodeReport, String> {
+fn parse_report(
+    replies: &[Reply],
+    member: Option<&Member>,
+    asked: Instant,
+) -> Result<NodeReport, String> {
     let address = member.and_then(|member| member.address.as_deref()?.parse().ok());
     let address = address.unwrap_or_else(|| Address::new("127.0.0.1", 0));
     let report = NodeReport::parse(replies, &address, false, asked);

@@ -59,7 +59,10 @@ mod tests {
 
     fn headers(pairs: &[(&'static str, &str)]) -> HeaderMap {
         let pair = |(name, value): &(&'static str, &str)| {
-            (hyper::header::HeaderName::from_static(name), value.parse().expect("valid header value"))
+            (
+                hyper::header::HeaderName::from_static(name),
+                value.parse().expect("valid header value"),
+            )
         };
         pairs.iter().map(pair).collect()
     }

@@ -15,15 +15,15 @@
 //! The [`telemetry`] module pushes the same metrics, plus logs and traces, to an OpenTelemetry
 //! collector.
 
-mod node_registry;
-mod connections;
 mod api;
-mod exposition;
-mod csrf;
-mod json;
 mod assets;
-mod server;
+mod connections;
+mod csrf;
+mod exposition;
+mod json;
+mod node_registry;
 mod resp_client;
+mod server;
 pub mod telemetry;
 
 pub use self::node_registry::{NodeRegistry, Registration};

@@ -6,9 +6,9 @@ use std::rc::Rc;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use quoris_diagnostics::health::readiness;
 use quoris_gateway::Gateway;
 use quoris_gateway::metrics::{Member, Sample};
-use quoris_survey::health::readiness;
 use tokio::io::{DuplexStream, duplex};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout;
@@ -220,7 +220,8 @@ impl Registration {
             match query {
                 NodeQuery::Metrics { requester: by, answer } => {
                     if !answer.is_closed() {
-                        let authorized = by.map_or(Ok(()), |requester| requester.authorize(&gateway));
+                        let authorized =
+                            by.map_or(Ok(()), |requester| requester.authorize(&gateway));
                         let _ = answer.send(authorized.map(|()| gateway.metrics()));
                     }
                 }

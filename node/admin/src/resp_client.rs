@@ -4,9 +4,9 @@ use std::io;
 use std::time::Duration;
 
 use quoris_consensus::{Tcp, Transport as _};
+use quoris_diagnostics::endpoint::{Endpoint, Identity};
+use quoris_diagnostics::status::parse_info;
 use quoris_resp::{Reply, ReplyScanner, encode_command};
-use quoris_survey::endpoint::{Endpoint, Identity};
-use quoris_survey::status::parse_info;
 use tokio::io::{
     AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, DuplexStream, split,
 };
@@ -90,7 +90,8 @@ async fn exchange(
         if let Some(error) = ids.iter().find_map(Reply::as_error) {
             return Err(ClientError::Rejected(error.to_owned()));
         }
-        let found = Identity::new(&parse_info(&ids[0]), ids[1].as_str().unwrap_or_default().to_owned());
+        let found =
+            Identity::new(&parse_info(&ids[0]), ids[1].as_str().unwrap_or_default().to_owned());
         expected.verify(&found).map_err(|wrong| ClientError::Rejected(wrong.to_string()))?;
     }
     requests.clear();
@@ -98,11 +99,15 @@ async fn exchange(
         encode_command(&mut requests, command.iter().map(String::as_bytes));
     }
     // A node stops reading while its replies are unread, so write and read concurrently.
-    let result = tokio::try_join!(writer.write_all(&requests), read_replies(&mut reader, commands.len()));
+    let result =
+        tokio::try_join!(writer.write_all(&requests), read_replies(&mut reader, commands.len()));
     Ok(result?.1)
 }
 
-async fn read_replies(reader: &mut (impl AsyncRead + Unpin), count: usize) -> io::Result<Vec<Reply>> {
+async fn read_replies(
+    reader: &mut (impl AsyncRead + Unpin),
+    count: usize,
+) -> io::Result<Vec<Reply>> {
     let malformed = |error: quoris_resp::ReplyError| {
         io::Error::new(io::ErrorKind::InvalidData, error.to_string())
     };

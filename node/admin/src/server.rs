@@ -23,10 +23,10 @@ use quoris_consensus::{Tcp, Transport as _};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::timeout;
 
-use crate::node_registry::{Requester, NodeRegistry, Denied, NodeStatus};
+use crate::api::{Api, ApiResponse, TokenSource, error_response};
 use crate::connections::{Connection, Connections};
-use crate::api::{ApiResponse, Api, TokenSource, error_response};
-use crate::{exposition, csrf, assets};
+use crate::node_registry::{Denied, NodeRegistry, NodeStatus, Requester};
+use crate::{assets, csrf, exposition};
 
 /// Limit on a connection's lifetime: the longest dashboard command, and time to read its reply.
 const CONNECTION_TIMEOUT: Duration = Duration::from_secs(90);
@@ -58,7 +58,10 @@ struct AppState {
 ///
 /// # Errors
 /// Fails if a required address cannot be bound, or the runtime or thread cannot be created.
-#[expect(clippy::disallowed_methods, reason = "a separate thread keeps this work off the node threads")]
+#[expect(
+    clippy::disallowed_methods,
+    reason = "a separate thread keeps this work off the node threads"
+)]
 pub fn serve(
     addresses: &[(IpAddr, bool)],
     port: u16,
@@ -109,7 +112,12 @@ async fn accept(mut listener: TcpListener, state: Arc<AppState>) {
 }
 
 /// Serves one request. Without keep-alive, no peer can hold a connection beyond the timeouts.
-async fn serve_connection(stream: TcpStream, peer: SocketAddr, connection: &Connection, state: &AppState) {
+async fn serve_connection(
+    stream: TcpStream,
+    peer: SocketAddr,
+    connection: &Connection,
+    state: &AppState,
+) {
     let service = service_fn(async |request| {
         Ok::<_, Infallible>(route_request(request, peer, connection, state).await)
     });
@@ -178,7 +186,10 @@ async fn handle_api_request(
     }
     let body = timeout(BODY_TIMEOUT, Limited::new(body, body_bytes_max).collect()).await;
     let Ok(Ok(body)) = body else {
-        return error_response(StatusCode::BAD_REQUEST, "the request body is too large or incomplete");
+        return error_response(
+            StatusCode::BAD_REQUEST,
+            "the request body is too large or incomplete",
+        );
     };
     let body = body.to_bytes();
     match head.uri.path() {

@@ -3,8 +3,8 @@
 //! The node must be empty, and no client may write to it between that check and its restart. The
 //! caller is responsible for both; see `CLUSTER FORM`.
 
+use quoris_env::event_log::Event;
 use quoris_topology::Plan;
-use quoris_world::event_log::Event;
 
 use super::{Cluster, FormationError, formation};
 
@@ -54,15 +54,19 @@ impl Cluster {
         // unprotected.
         let is_new = self.formation.is_standalone() && self.accepted_plan.borrow().is_none();
         if is_new && plan.guest.is_none() && self.topology().user_version() > 0 {
-            return Err("users or passwords have been changed on this node and would be lost in the new \
+            return Err(
+                "users or passwords have been changed on this node and would be lost in the new \
              cluster; add them to its configuration file and restart it with an empty data \
              directory"
-                .to_owned());
+                    .to_owned(),
+            );
         }
         let accepted = self.accepted_plan.borrow();
         let current = match &*accepted {
             Some(accepted) => accepted,
-            None if self.formation.is_standalone() && self.is_single_node() => return Ok(PlanState::New),
+            None if self.formation.is_standalone() && self.is_single_node() => {
+                return Ok(PlanState::New);
+            }
             None => self.formation.plan(),
         };
         // Two invitations to the same cluster differ if the topology changed in between.
@@ -86,7 +90,7 @@ impl Cluster {
         if let Err(error) = formation::accept(disk, dir, &plan) {
             let withdrawn = formation::withdraw(disk, dir);
             if let Err(rollback_error) = &withdrawn {
-                tracing::error!(error = %error, rollback_error = %rollback_error, "failed to store the plan and to roll it back");
+                tracing::error!(%error, %rollback_error, "failed to store the plan and to roll it back");
             }
             return Err(AcceptPlanError { problem: error, is_in_doubt: withdrawn.is_err() });
         }

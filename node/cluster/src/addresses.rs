@@ -73,7 +73,8 @@ impl Addresses {
 
     /// Stores other hosts at which `node` may listen on `port`. Returns whether they have changed.
     pub(super) fn set_observed(&self, node: RaftId, hosts: &[IpAddr], port: u16) -> bool {
-        let observed: Vec<_> = hosts.iter().map(|host| host_port(&host.to_string(), port)).collect();
+        let observed: Vec<_> =
+            hosts.iter().map(|host| host_port(&host.to_string(), port)).collect();
         let mut book = self.book();
         let entry = book.entry(node).or_default();
         let has_changed = entry.observed != observed;

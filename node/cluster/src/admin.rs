@@ -30,7 +30,9 @@ impl Admin for ClusterAdmin {
         let cluster = Rc::clone(&self.0);
         async move {
             if group != GroupId::topology() {
-                return Err(ProposeError::Refused("only the topology group accepts forwarded proposals".into()));
+                return Err(ProposeError::Refused(
+                    "only the topology group accepts forwarded proposals".into(),
+                ));
             }
             cluster.propose_local(payload).await
         }
@@ -53,7 +55,11 @@ impl Admin for ClusterAdmin {
         }
     }
 
-    fn hand_over(&self, group: GroupId, to: RaftId) -> LocalBoxFuture<'static, Result<(), String>> {
+    fn request_transfer(
+        &self,
+        group: GroupId,
+        to: RaftId,
+    ) -> LocalBoxFuture<'static, Result<(), String>> {
         let shard = self.0.shard_group().filter(|shard| *shard.group() == group);
         let cluster = Rc::clone(&self.0);
         async move {
@@ -66,7 +72,11 @@ impl Admin for ClusterAdmin {
 
 impl Cluster {
     /// Validates a leadership transfer and starts it in the background.
-    fn start_leader_transfer(self: Rc<Self>, shard: &GroupHandle, to: RaftId) -> Result<(), String> {
+    fn start_leader_transfer(
+        self: Rc<Self>,
+        shard: &GroupHandle,
+        to: RaftId,
+    ) -> Result<(), String> {
         if !shard.is_leader() {
             return Err("this node is not the shard's leader".to_owned());
         }

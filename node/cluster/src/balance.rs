@@ -41,7 +41,8 @@ pub(super) async fn balance_leaders(cluster: Rc<Cluster>, group: GroupHandle) {
             last = (now, Instant::now());
         }
         let options = cluster.options();
-        let is_stable = last.1.elapsed() >= cluster.timing().failure_timeout() * QUIET_PERIOD_FACTOR;
+        let is_stable =
+            last.1.elapsed() >= cluster.timing().failure_timeout() * QUIET_PERIOD_FACTOR;
         if !options.balances_leaders || !is_stable || !group.is_leader() {
             continue;
         }

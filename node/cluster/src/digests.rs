@@ -8,7 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use quoris_consensus::RaftId;
-use quoris_world::event_log::{Event, EventNode};
+use quoris_env::event_log::{Event, EventNode};
 use serde::{Deserialize, Serialize};
 
 use super::Cluster;
@@ -112,7 +112,11 @@ impl Cluster {
             nodes.iter().filter_map(|id| topology.node_by_raft_id(*id)).map(EventNode::of).collect()
         };
         let (diverged, undecided) = (parties(&found.diverged), parties(&found.undecided));
-        self.event_log.record(Event::ReplicasDiffer { index: found.index, wrong: diverged, at_odds: undecided });
+        self.event_log.record(Event::ReplicasDiffer {
+            index: found.index,
+            wrong: diverged,
+            at_odds: undecided,
+        });
     }
 
     /// Formats Raft IDs as comma-separated node IDs.
@@ -142,11 +146,13 @@ mod tests {
 
     #[test]
     fn digest_of_voter_quorum_wins() {
-        let found = |index, matching: &[RaftId], diverged: &[RaftId], undecided: &[RaftId]| DigestComparison {
-            index,
-            matching: matching.to_vec(),
-            diverged: diverged.to_vec(),
-            undecided: undecided.to_vec(),
+        let found = |index, matching: &[RaftId], diverged: &[RaftId], undecided: &[RaftId]| {
+            DigestComparison {
+                index,
+                matching: matching.to_vec(),
+                diverged: diverged.to_vec(),
+                undecided: undecided.to_vec(),
+            }
         };
         let table: [Row; 10] = [
             ("nothing is known", 3, &[], found(0, &[], &[], &[])),

@@ -231,7 +231,8 @@ impl Cluster {
     ) -> Result<String, String> {
         let peers = self.peers().at(address.clone());
         let (cluster_id, news) = (self.cluster_id(), self.encode_ping(None, Discovery::default()));
-        let reply = timeout(limit, peers.exchange_status(self.raft_id(), node, &cluster_id, news)).await;
+        let reply =
+            timeout(limit, peers.exchange_status(self.raft_id(), node, &cluster_id, news)).await;
         if matches!(reply, Ok(Ok(_))) { Ok(address) } else { Err(address) }
     }
 }

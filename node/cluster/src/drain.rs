@@ -90,7 +90,8 @@ pub(super) async fn enforce_drain(cluster: Rc<Cluster>, group: GroupHandle) {
     loop {
         let is_drained = *drain_flag.borrow_and_update();
         // `group.leader()` is no evidence: a follower remembers a dead leader until an election.
-        let evidence = if group.is_leader() { Some(Instant::now()) } else { group.last_leader_contact() };
+        let evidence =
+            if group.is_leader() { Some(Instant::now()) } else { group.last_leader_contact() };
         leader_seen_at = evidence.map_or(leader_seen_at, |at| at.max(leader_seen_at));
         let should_abstain = is_drained && leader_seen_at.elapsed() < leaderless_max;
         if should_abstain != is_abstaining && !cluster.is_removed() {

@@ -5,10 +5,10 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use quoris_consensus::{GroupHandle, IntegrityEvent};
+use quoris_env::event_log::{Event, EventNode};
 use quoris_topology::format::Liveness;
 use quoris_topology::migration::Phase;
 use quoris_topology::{Migration, NodeId, SLOT_COUNT, ShardId, Slot, Topology};
-use quoris_world::event_log::{Event, EventNode};
 use tokio::time::Instant;
 
 use super::Cluster;
@@ -193,7 +193,10 @@ mod tests {
         for (change, expected) in table {
             let mut now = before.clone();
             let outcome = now.apply(change);
-            assert!(matches!(outcome, quoris_topology::ChangeOutcome::Applied { .. }), "{outcome:?}");
+            assert!(
+                matches!(outcome, quoris_topology::ChangeOutcome::Applied { .. }),
+                "{outcome:?}"
+            );
             let events = diff_topology(&before, &now);
             assert_eq!(events.len(), expected.len(), "{events:?}");
             for (event, part) in events.iter().zip(expected) {

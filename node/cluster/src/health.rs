@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use quoris_topology::NodeId;
-use quoris_topology::format::{Direction, PeerHealth, Link, Liveness, MessageCount};
+use quoris_topology::format::{Direction, Link, Liveness, MessageCount, PeerHealth};
 use tokio::time::Instant;
 
 use crate::probe::QuorumLoss;

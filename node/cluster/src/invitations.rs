@@ -55,7 +55,9 @@ impl Cluster {
         hash_seed: [u8; 16],
     ) -> Result<Plan, String> {
         if self.awaits_join() {
-            return Err("this node has not joined its cluster yet; send the command to a member".to_owned());
+            return Err(
+                "this node has not joined its cluster yet; send the command to a member".to_owned()
+            );
         }
         if let Some(plan) = self.bootstrap_plan_for(node) {
             return Ok(plan);
@@ -128,7 +130,10 @@ impl Cluster {
         }
         address.host = local;
         self.commit_change(&Change::SetAddress { node: me, address }).await?;
-        self.wait_for_topology(|topology| topology.node(me).is_some_and(|node| !node.host.is_empty())).await
+        self.wait_for_topology(|topology| {
+            topology.node(me).is_some_and(|node| !node.host.is_empty())
+        })
+        .await
     }
 
     /// Checks that a quorum of the shard's voters is reachable, both with and without `node`.
@@ -202,7 +207,9 @@ impl Cluster {
             // The sender lives as long as this node.
             while !condition(&self.topology()) && changes.changed().await.is_ok() {}
         };
-        timeout(self.timing().quorum_timeout(), seen).await.map_err(|_| TOPOLOGY_UNAVAILABLE.to_owned())
+        timeout(self.timing().quorum_timeout(), seen)
+            .await
+            .map_err(|_| TOPOLOGY_UNAVAILABLE.to_owned())
     }
 }
 
@@ -223,7 +230,11 @@ fn change_for_new_node(
 }
 
 /// Returns the change for a node that was invited before. Its address may have changed since.
-fn change_for_known_node(known: &Node, address: Address, choice: ShardChoice) -> Result<Change, String> {
+fn change_for_known_node(
+    known: &Node,
+    address: Address,
+    choice: ShardChoice,
+) -> Result<Change, String> {
     match choice {
         ShardChoice::Shard(shard) if shard != known.shard => {
             Err(format!("node {} is already in shard {}", known.id, known.shard))

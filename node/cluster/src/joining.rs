@@ -12,9 +12,9 @@
 //!
 //! Writes accepted before a claim are preserved when the node joins; see [`super::formation`].
 
+use quoris_env::event_log::Event;
 use quoris_storage::MetaError;
 use quoris_topology::{Change, ClusterId, Node, NodeId, Topology};
-use quoris_world::event_log::Event;
 
 use super::{Cluster, RoutingChange, formation};
 

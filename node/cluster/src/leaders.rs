@@ -8,7 +8,7 @@
 use std::rc::Rc;
 
 use futures::future::join_all;
-use quoris_consensus::{Announcement, GroupHandle, Role, RaftState};
+use quoris_consensus::{Announcement, GroupHandle, RaftState, Role};
 use quoris_topology::format::Liveness;
 use quoris_topology::{Change, NodeId, ShardId, Term};
 use tokio::time::timeout;
@@ -88,7 +88,8 @@ impl Cluster {
         let raft_state = group.watch().borrow().clone();
         let successor = raft_state.leader.filter(|leader| *leader != self.raft_id());
         let Some(leader) = successor else { return };
-        let announcement = Announcement { shard: group.group().clone(), leader, term: raft_state.term };
+        let announcement =
+            Announcement { shard: group.group().clone(), leader, term: raft_state.term };
         let (peers, cluster_id) = (self.peers(), self.cluster_id());
         let is_reachable = |node: &NodeId| self.health_of(*node).liveness != Liveness::Failed;
         let sent = self.peer_ids().into_iter().filter(is_reachable).map(|node| {

@@ -33,33 +33,33 @@ mod acceptance;
 mod addresses;
 mod admin;
 mod balance;
+mod bootstrap;
 mod bus;
-mod events;
+mod digests;
 mod discovery;
 mod drain;
-mod status;
+mod events;
 #[cfg(test)]
 pub mod fixture;
-mod redis_replicas;
 mod formation;
-mod bootstrap;
 mod health;
 mod identity;
 mod invitations;
 mod joining;
 mod leaders;
-mod state_machine;
 mod members;
-mod pubsub;
 mod migrations;
 mod options;
 mod own_address;
 mod pings;
 mod probe;
 mod proposals;
+mod pubsub;
+mod redis_replicas;
 mod removal;
-mod digests;
 mod routes;
+mod state_machine;
+mod status;
 mod tasks;
 mod users;
 mod versions;
@@ -72,15 +72,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quoris_consensus::{
-    self as consensus, Backoff, GroupError, GroupHandle, GroupId, GroupOptions, LogKind, RaftId,
-    CompactionLimits, Timing, Transport,
+    self as consensus, Backoff, CompactionLimits, GroupError, GroupHandle, GroupId, GroupOptions,
+    LogKind, RaftId, Timing, Transport,
 };
+use quoris_env::event_log::{Event, EventLog};
+use quoris_env::{Clock, Env};
 use quoris_storage::{Disk, Meta, MetaError};
 use quoris_topology::{
     ClusterId, Epoch, JobId, LeaderHints, NodeId, Plan, PlanKey, ShardId, Topology,
 };
-use quoris_world::event_log::{Event, EventLog};
-use quoris_world::{Clock, Env};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -88,20 +88,20 @@ pub use self::acceptance::{AcceptPlanError, PlanState};
 pub use self::addresses::Addresses;
 pub use self::admin::ClusterAdmin;
 pub use self::bus::BusListeners;
-pub use self::status::{Primary, Replica};
+pub use self::digests::DigestComparison;
+use self::digests::DigestReports;
 pub use self::formation::{Formation, FormationError};
 use self::health::Timestamp;
 pub use self::identity::{Identity, raft_id};
 pub use self::invitations::{ForgetError, ShardChoice};
 pub use self::joining::JoinState;
-use self::state_machine::{TopologyMachine, PendingProposals};
 pub use self::migrations::MigrationProgress;
 pub use self::options::{ClusterOptions, LocalAddress};
 use self::own_address::OwnAddress;
 use self::removal::Removal;
-pub use self::digests::DigestComparison;
-use self::digests::DigestReports;
 pub use self::routes::Route;
+use self::state_machine::{PendingProposals, TopologyMachine};
+pub use self::status::{Primary, Replica};
 use self::tasks::Tasks;
 use self::versions::Versions;
 
@@ -255,7 +255,10 @@ impl Cluster {
         env: &consensus::GroupEnv,
         on_routing_change: impl Fn(RoutingChange) + 'static,
     ) -> Result<(), GroupError> {
-        assert!(self.on_routing_change.set(Box::new(on_routing_change)).is_ok(), "a cluster is started once");
+        assert!(
+            self.on_routing_change.set(Box::new(on_routing_change)).is_ok(),
+            "a cluster is started once"
+        );
         let weak = Rc::downgrade(self);
         let machine = TopologyMachine::new(self.pending_proposals.clone(), move |topology| {
             if let Some(cluster) = weak.upgrade() {
@@ -296,7 +299,10 @@ impl Cluster {
             data_dir: self.dir.clone(),
             has_replicas: !self.is_single_node(),
             // Keep a log tail so that slightly lagging nodes need no snapshot.
-            compaction: CompactionLimits { snapshot_after: SNAPSHOT_LOG_BYTES, retained: SNAPSHOT_LOG_BYTES / 16 },
+            compaction: CompactionLimits {
+                snapshot_after: SNAPSHOT_LOG_BYTES,
+                retained: SNAPSHOT_LOG_BYTES / 16,
+            },
         }
     }
 
@@ -441,7 +447,8 @@ impl Cluster {
     /// current addresses of the peers that are needed for a quorum.
     fn is_stale_topology(&self, applied: &Topology) -> bool {
         let age = |it: &Topology| (it.epoch(), it.user_version(), it.function_version());
-        let knows_me = applied.node(self.formation.me()).is_some() || applied.was_removed(self.raft_id());
+        let knows_me =
+            applied.node(self.formation.me()).is_some() || applied.was_removed(self.raft_id());
         !knows_me || age(applied) < age(&self.topology())
     }
 

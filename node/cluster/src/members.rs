@@ -14,7 +14,7 @@ use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::time::Duration;
 
-use quoris_consensus::{GroupHandle, RaftId, DesiredMembership};
+use quoris_consensus::{DesiredMembership, GroupHandle, RaftId};
 use quoris_topology::{Change, NodeId, revise_voters};
 use tokio::time::{Instant, sleep};
 
@@ -32,7 +32,11 @@ pub(super) async fn reconcile_shard_members(cluster: Rc<Cluster>, group: GroupHa
         let topology = cluster.topology();
         let shard = topology.shard(cluster.formation().shard().id)?;
         let voters = shard.members.iter().map(NodeId::raft_id).collect();
-        Some(DesiredMembership { voters, absent: cluster.never_seen_peers(), ..DesiredMembership::default() })
+        Some(DesiredMembership {
+            voters,
+            absent: cluster.never_seen_peers(),
+            ..DesiredMembership::default()
+        })
     })
     .await;
 }
@@ -45,7 +49,11 @@ pub(super) async fn reconcile_topology_members(cluster: Rc<Cluster>) {
         let voters: BTreeSet<_> = topology.voters().iter().map(NodeId::raft_id).collect();
         let all = topology.nodes().map(|node| node.id.raft_id());
         let learners = all.filter(|node| !voters.contains(node)).collect();
-        cluster.is_formed().then(|| DesiredMembership { voters, learners, absent: cluster.never_seen_peers() })
+        cluster.is_formed().then(|| DesiredMembership {
+            voters,
+            learners,
+            absent: cluster.never_seen_peers(),
+        })
     })
     .await;
 }
@@ -66,10 +74,13 @@ async fn reconcile(
             leadership = (now.term, Instant::now());
         }
         let desired = if cluster.is_removed() {
-            let silence = group.last_leader_contact().map_or(started_at.elapsed(), |heard| heard.elapsed());
+            let silence =
+                group.last_leader_contact().map_or(started_at.elapsed(), |heard| heard.elapsed());
             // A removed node may be the only one with the complete log. It then leads until another
             // member has caught up.
-            group.set_campaign_disabled(now.is_ready || silence < cluster.timing().leaderless_timeout());
+            group.set_campaign_disabled(
+                now.is_ready || silence < cluster.timing().leaderless_timeout(),
+            );
             // Nodes that were removed earlier are not valid successors either.
             let me = cluster.formation().me().raft_id();
             let topology = cluster.topology();
@@ -86,7 +97,9 @@ async fn reconcile(
                     made_progress = true;
                 }
                 Ok(None) => {}
-                Err(error) => tracing::debug!(group = %group.group(), %error, "failed to change group membership"),
+                Err(error) => {
+                    tracing::debug!(group = %group.group(), %error, "failed to change group membership")
+                }
             }
         }
         if made_progress {

@@ -4,7 +4,7 @@ use std::io;
 
 use futures::Stream;
 use quoris_consensus::ChunkAckStream;
-use quoris_proto::migration::{Opening, Parcel};
+use quoris_proto::migration::{MigrationChunk, MigrationHeader};
 use quoris_topology::migration::{Side, Step};
 use quoris_topology::{Change, JobId, Migration, NodeId, ShardId};
 use serde::{Deserialize, Serialize};
@@ -38,9 +38,9 @@ impl Cluster {
         &self,
         to: NodeId,
         (job, attempt): (JobId, u32),
-        chunks: impl Stream<Item = Parcel> + Send + 'static,
+        chunks: impl Stream<Item = MigrationChunk> + Send + 'static,
     ) -> io::Result<ChunkAckStream> {
-        let header = Opening {
+        let header = MigrationHeader {
             cluster_id: self.cluster_id(),
             from: self.raft_id(),
             to: to.raft_id(),

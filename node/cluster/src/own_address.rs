@@ -92,7 +92,11 @@ pub(super) async fn sync_recorded_address(cluster: Rc<Cluster>) {
             if must_propose || !is_recorded() {
                 let node = cluster.formation().me();
                 let change = Change::SetAddress { node, address: address.clone() };
-                cluster.propose_with_retry(&change, || is_current() && (must_propose || !is_recorded())).await;
+                cluster
+                    .propose_with_retry(&change, || {
+                        is_current() && (must_propose || !is_recorded())
+                    })
+                    .await;
                 proposed = is_current().then(|| address.clone());
             }
             if is_current() && is_recorded() {

@@ -15,11 +15,11 @@ use quoris_topology::{Address, JobId, NodeId, ShardId, Term};
 use serde::{Deserialize, Serialize};
 use tokio::time::{MissedTickBehavior, interval, timeout};
 
+use super::digests::DigestReport;
 use super::discovery::Discovery;
 use super::probe::QuorumLoss;
 use super::removal::RemovalNotice;
-use super::digests::DigestReport;
-use super::{Cluster, Timestamp, MigrationProgress, versions};
+use super::{Cluster, MigrationProgress, Timestamp, versions};
 
 /// The sender's status, in a ping or its reply. Fields may be added; older releases ignore unknown
 /// ones.
@@ -114,7 +114,8 @@ async fn ping_unlisted(cluster: Rc<Cluster>, node: RaftId) {
 impl Cluster {
     /// Sends a ping. The reply is `None` if this release cannot parse it.
     async fn exchange_ping(self: &Rc<Self>, node: RaftId) -> io::Result<Option<PingPayload>> {
-        let (cluster_id, payload) = (self.cluster_id(), self.encode_ping(None, self.discovery_for(node)));
+        let (cluster_id, payload) =
+            (self.cluster_id(), self.encode_ping(None, self.discovery_for(node)));
         let reply = self.peers().exchange_status(self.raft_id(), node, &cluster_id, payload);
         let reply = timeout(self.timing().rpc_timeout(), reply).await??;
         let payload: Option<PingPayload> = serde_json::from_slice(&reply).ok();
@@ -135,7 +136,8 @@ impl Cluster {
             let offset = self.apply_gossip(node, payload, false);
             self.health.borrow_mut().on_ping_received(node, offset, self.now());
         }
-        let notice = self.topology().was_removed(from).then(|| self.removal_notice_for(from, shard));
+        let notice =
+            self.topology().was_removed(from).then(|| self.removal_notice_for(from, shard));
         self.encode_ping(notice, discovery)
     }
 
@@ -144,12 +146,17 @@ impl Cluster {
         self.forget_notice(node);
     }
 
-    pub(super) fn encode_ping(&self, removed: Option<RemovalNotice>, discovery: Discovery) -> Bytes {
+    pub(super) fn encode_ping(
+        &self,
+        removed: Option<RemovalNotice>,
+        discovery: Discovery,
+    ) -> Bytes {
         let shard = self.shard_group();
         let led = shard.filter(GroupHandle::is_leader);
         let leads = led.as_ref().map(|group| Term(group.term()));
         let voters = led.map(|group| group.watch().borrow().voters.clone()).unwrap_or_default();
-        let (address, applied, verified) = (self.address(), self.advertised_offset(), self.own_digest());
+        let (address, applied, verified) =
+            (self.address(), self.advertised_offset(), self.own_digest());
         let engine_version = self.versions.newest();
         let (is_drained, moves) = (self.is_drained(), self.own_progress());
         let users = self.topology().user_version();

@@ -5,7 +5,7 @@ use std::io;
 
 use futures::Stream;
 use quoris_consensus::{InterestStream, RaftId};
-use quoris_proto::messages::Parcel;
+use quoris_proto::pubsub::PublishBatch;
 
 use super::Cluster;
 
@@ -25,7 +25,7 @@ impl Cluster {
     pub async fn open_pubsub_stream(
         &self,
         peer: RaftId,
-        batches: impl Stream<Item = Parcel> + Send + 'static,
+        batches: impl Stream<Item = PublishBatch> + Send + 'static,
     ) -> io::Result<InterestStream> {
         self.peers().open_pubsub_stream((self.raft_id(), peer), &self.cluster_id(), batches).await
     }

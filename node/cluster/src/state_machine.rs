@@ -8,7 +8,10 @@ use std::any::Any;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
-use quoris_consensus::{Committed, SnapshotLoader, LogPosition, StateMachine, OutcomeCallback, SnapshotProgress, BufferLoader};
+use quoris_consensus::{
+    BufferLoader, Committed, LogPosition, OutcomeCallback, SnapshotLoader, SnapshotProgress,
+    StateMachine,
+};
 use quoris_topology::{Change, ChangeOutcome, Topology};
 use tokio::sync::oneshot;
 
@@ -120,7 +123,9 @@ impl StateMachine for TopologyMachine {
         loaded: Box<dyn SnapshotLoader>,
     ) -> anyhow::Result<()> {
         let loaded: Box<dyn Any> = loaded;
-        let loaded = loaded.downcast::<BufferLoader>().expect("the loader was created by this state machine");
+        let loaded = loaded
+            .downcast::<BufferLoader>()
+            .expect("the loader was created by this state machine");
         self.topology = Topology::restore(&loaded.0)?;
         self.applied = position;
         (self.on_change)(&self.topology);
@@ -135,7 +140,7 @@ mod tests {
 
     use bytes::Bytes;
     use quoris_consensus::Stamp;
-    use quoris_topology::{Epoch, ChangeError};
+    use quoris_topology::{ChangeError, Epoch};
 
     use super::*;
     use crate::fixture;

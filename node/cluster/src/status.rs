@@ -1,7 +1,7 @@
 //! Role, replication and peer status for `HELLO`, `ROLE`, `INFO` and `CLUSTER`.
 
 use quoris_consensus::GroupStatus;
-use quoris_topology::format::{PeerHealth, Link, MessageCount};
+use quoris_topology::format::{Link, MessageCount, PeerHealth};
 use quoris_topology::{LeaderHints, NodeId, View};
 
 use super::Cluster;
@@ -99,7 +99,11 @@ impl Cluster {
     pub fn health_of(&self, node: NodeId) -> PeerHealth {
         let now = self.now();
         if node == self.formation.me() {
-            return PeerHealth { is_connected: true, offset: self.advertised_offset(), ..PeerHealth::default() };
+            return PeerHealth {
+                is_connected: true,
+                offset: self.advertised_offset(),
+                ..PeerHealth::default()
+            };
         }
         self.health.borrow().health(node, now.at, self.timing().failure_timeout())
     }
@@ -120,7 +124,9 @@ impl Cluster {
     /// Returns an error if the leader is unreachable or rejects the request.
     pub async fn request_leadership(&self, leader: NodeId) -> std::io::Result<()> {
         let (cluster_id, group) = (self.cluster_id(), self.formation.shard_group());
-        self.peers().request_leader_transfer(leader.raft_id(), &cluster_id, &group, self.raft_id()).await
+        self.peers()
+            .request_leader_transfer(leader.raft_id(), &cluster_id, &group, self.raft_id())
+            .await
     }
 
     /// Starts an election in this node's shard. The shard must have lost its leader.

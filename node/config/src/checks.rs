@@ -24,7 +24,8 @@ pub(super) fn zone(text: &str) -> Result<(), String> {
     if text.len() <= 64 && text.bytes().all(fits) {
         Ok(())
     } else {
-        Err("argument must be at most 64 printable ASCII characters, without spaces, ',' or '@'".into())
+        Err("argument must be at most 64 printable ASCII characters, without spaces, ',' or '@'"
+            .into())
     }
 }
 
@@ -43,7 +44,9 @@ pub(super) fn tls_ciphersuites(text: &str) -> Result<(), String> {
         ["TLS_AES_256_GCM_SHA384", "TLS_AES_128_GCM_SHA256", "TLS_CHACHA20_POLY1305_SHA256"];
     let mut names = text.split(':').filter(|_| !text.is_empty());
     match names.find(|name| !KNOWN.contains(name)) {
-        Some(name) => Err(format!("unknown cipher suite {name:?}: expected one of {}", KNOWN.join(", "))),
+        Some(name) => {
+            Err(format!("unknown cipher suite {name:?}: expected one of {}", KNOWN.join(", ")))
+        }
         None => Ok(()),
     }
 }

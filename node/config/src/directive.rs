@@ -25,47 +25,22 @@ pub struct Directive {
 #[derive(Clone, Copy, Debug)]
 pub enum Kind {
     /// `yes` or `no`.
-    Bool {
-        default: bool,
-    },
+    Bool { default: bool },
     /// A decimal integer in `min..=max`.
-    Integer {
-        min: i64,
-        max: i64,
-        default: i64,
-    },
+    Integer { min: i64, max: i64, default: i64 },
     /// A decimal integer that is clamped to `min..=max` instead of being rejected.
-    Clamped {
-        min: i64,
-        max: i64,
-        default: i64,
-    },
+    Clamped { min: i64, max: i64, default: i64 },
     /// A size in bytes with an optional unit: `k`, `m`, `g` (powers of 1000) or `kb`, `mb`, `gb`
     /// (powers of 1024).
-    Memory {
-        min: i64,
-        max: i64,
-        default: i64,
-    },
+    Memory { min: i64, max: i64, default: i64 },
     /// A size in bytes, or a percentage, which is stored as a negative number.
-    MemoryOrPercent {
-        default: i64,
-    },
+    MemoryOrPercent { default: i64 },
     /// An octal number, such as a file mode.
-    Octal {
-        max: i64,
-        default: i64,
-    },
+    Octal { max: i64, default: i64 },
     /// One of the keywords in `of`, stored as its index.
-    Choice {
-        of: &'static [&'static str],
-        default: &'static str,
-    },
+    Choice { of: &'static [&'static str], default: &'static str },
     /// One or more of the keywords in `of`.
-    Choices {
-        of: &'static [&'static str],
-        default: &'static str,
-    },
+    Choices { of: &'static [&'static str], default: &'static str },
     /// A string.
     Text {
         default: &'static str,

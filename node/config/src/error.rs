@@ -14,9 +14,10 @@ pub struct ConfigError {
 impl ConfigError {
     /// Returns the error for a command-line argument that does not belong to a flag.
     pub(crate) fn unexpected_argument(argument: &str) -> Self {
-        let error =
-            format!("unexpected argument '{argument}': expected a configuration file followed by \
-             --directive flags, see --help");
+        let error = format!(
+            "unexpected argument '{argument}': expected a configuration file followed by \
+             --directive flags, see --help"
+        );
         ConfigError { origin: Origin::Flags, message: error }
     }
 }
@@ -57,10 +58,7 @@ pub enum SetError {
     /// No directive has this name.
     Unknown(String),
     /// The value is invalid, or the directive cannot be changed at run time.
-    Failed {
-        name: String,
-        reason: String,
-    },
+    Failed { name: String, reason: String },
 }
 
 impl SetError {

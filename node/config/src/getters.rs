@@ -6,8 +6,8 @@ use std::time::Duration;
 use quoris_resp::parse_double;
 
 use super::choices::{
-    AppendFsync, BusEncryption, TlsClientAuth, EndpointType, LogFormat, LogLevel,
-    MaxMemoryPolicy, Permission,
+    AppendFsync, BusEncryption, EndpointType, LogFormat, LogLevel, MaxMemoryPolicy, Permission,
+    TlsClientAuth,
 };
 use super::secrets::FROM_FILE;
 use super::table::index_of;

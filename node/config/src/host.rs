@@ -13,8 +13,8 @@
 use std::ops::RangeInclusive;
 use std::path::PathBuf;
 
-use super::getters::number;
 use super::error::{ConfigError, Origin};
+use super::getters::number;
 use super::table::index_of;
 use super::{Config, Value};
 
@@ -70,7 +70,9 @@ impl Config {
         for (at, (name, first)) in ranges.iter().enumerate() {
             let mut others = ranges[..at].iter();
             if let Some((other, _)) = others.find(|(_, other)| other.abs_diff(*first) < count) {
-                return Err(format!("the ranges of {count} ports starting at {other} and {name} overlap"));
+                return Err(format!(
+                    "the ranges of {count} ports starting at {other} and {name} overlap"
+                ));
             }
         }
         Ok(())

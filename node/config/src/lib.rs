@@ -27,13 +27,13 @@
 //! assert_eq!(config.maxmemory(), 1 << 30);
 //! ```
 
-mod getters;
 mod buffer_limits;
 mod checks;
 mod choices;
 mod directive;
 mod error;
 mod get;
+mod getters;
 mod host;
 mod keyspace_events;
 mod load;
@@ -50,8 +50,8 @@ use std::path::{Path, PathBuf};
 
 pub use buffer_limits::{BufferLimit, BufferLimits, ClientClass};
 pub use choices::{
-    AppendFsync, BusEncryption, TlsClientAuth, EndpointType, LogFormat, LogLevel,
-    MaxMemoryPolicy, Permission,
+    AppendFsync, BusEncryption, EndpointType, LogFormat, LogLevel, MaxMemoryPolicy, Permission,
+    TlsClientAuth,
 };
 pub use directive::{Directive, Effect, Kind, Mutability};
 pub use error::{ConfigError, RewriteError, SetError};
@@ -60,7 +60,7 @@ pub use load::{Flag, flags, flags_from_env};
 pub use set::{Change, ChangedDirective};
 pub use suggest::nearest;
 use table::DIRECTIVES;
-pub use users::{PrincipalKind, ConfiguredUser};
+pub use users::{ConfiguredUser, PrincipalKind};
 pub use value::Value;
 
 /// Hard limit on the size of a request or transaction, regardless of configuration. A request must

@@ -104,9 +104,13 @@ pub fn flags_from_env(variables: &[(String, String)]) -> Result<Vec<Flag>, Confi
         let Some(name) = variable.strip_prefix(VARIABLE_PREFIX) else { continue };
         let name = name.to_ascii_lowercase().replace('_', "-");
         let origin = Origin::Environment(variable.clone());
-        let is_multi_arg = table::lookup(&name).is_none_or(|directive| directive.kind.is_multi_arg());
-        let words =
-            if is_multi_arg && !value.is_empty() { split_args(value) } else { Some(vec![value.clone()]) };
+        let is_multi_arg =
+            table::lookup(&name).is_none_or(|directive| directive.kind.is_multi_arg());
+        let words = if is_multi_arg && !value.is_empty() {
+            split_args(value)
+        } else {
+            Some(vec![value.clone()])
+        };
         let Some(words) = words else { return fail(origin, "unbalanced quotes") };
         flags.push(Flag { name, args: words, origin });
     }
@@ -159,7 +163,12 @@ impl Loader {
         Ok(())
     }
 
-    fn include(&mut self, words: &[&str], origin: &Origin, depth: usize) -> Result<(), ConfigError> {
+    fn include(
+        &mut self,
+        words: &[&str],
+        origin: &Origin,
+        depth: usize,
+    ) -> Result<(), ConfigError> {
         let [pattern] = words else {
             return fail(origin.clone(), "include: wrong number of arguments");
         };
@@ -214,7 +223,10 @@ impl Loader {
             };
             let (name, file_name) = (DIRECTIVES[secret].name, DIRECTIVES[file].name);
             if self.config.values[secret] != DIRECTIVES[secret].default_value() {
-                return fail(origin.clone(), format!("{file_name}: {name} is also set; remove one"));
+                return fail(
+                    origin.clone(),
+                    format!("{file_name}: {name} is also set; remove one"),
+                );
             }
             let password = secrets::read_password(path).or_else(|error| {
                 fail(origin.clone(), format!("{file_name} {}: {error}", path.display()))
@@ -257,7 +269,11 @@ fn unknown_directive_message(name: &str) -> String {
         "sentinel" => "shards elect their leaders with Raft",
         _ => match suggest::nearest(name) {
             Some(known) => return format!("unknown directive '{name}', did you mean '{known}'?"),
-            None => return format!("unknown directive '{name}', see --help for the list of directives"),
+            None => {
+                return format!(
+                    "unknown directive '{name}', see --help for the list of directives"
+                );
+            }
         },
     };
     format!("{name} is not supported: {reason}")
@@ -282,8 +298,9 @@ fn matching_files(pattern: &Path) -> Vec<PathBuf> {
 }
 
 fn absolute(path: &Path) -> Result<PathBuf, ConfigError> {
-    std::path::absolute(path)
-        .or_else(|error| fail(Origin::File(path.into(), 0), format!("cannot resolve absolute path: {error}")))
+    std::path::absolute(path).or_else(|error| {
+        fail(Origin::File(path.into(), 0), format!("cannot resolve absolute path: {error}"))
+    })
 }
 
 pub(super) fn fail<T>(origin: Origin, error: impl Into<String>) -> Result<T, ConfigError> {

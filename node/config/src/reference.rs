@@ -71,7 +71,10 @@ pub fn sample() -> String {
         }
         for directive in directives {
             text.push('\n');
-            write_comment(&mut text, &format!("{} [{}]", directive.summary, value_syntax(&directive.kind)));
+            write_comment(
+                &mut text,
+                &format!("{} [{}]", directive.summary, value_syntax(&directive.kind)),
+            );
             let value = format_for_file(directive, &directive.default_value());
             let _ = writeln!(text, "#{} {value}", directive.name);
         }
@@ -126,7 +129,9 @@ pub fn help() -> String {
             let _ = writeln!(text, "      {summary} Default: {default}.");
         }
     }
-    text.push_str("\nOther Redis directives are ignored or rejected; see the configuration reference.\n");
+    text.push_str(
+        "\nOther Redis directives are ignored or rejected; see the configuration reference.\n",
+    );
     text
 }
 
@@ -185,7 +190,9 @@ fn summary(directive: &Directive) -> String {
     match directive.effect {
         Effect::Applies => directive.summary.into(),
         Effect::Ignored(why) => format!("{} Ignored: {why}.", directive.summary),
-        Effect::Rejected(why) => format!("{} Non-default values are rejected: {why}.", directive.summary),
+        Effect::Rejected(why) => {
+            format!("{} Non-default values are rejected: {why}.", directive.summary)
+        }
     }
 }
 

@@ -143,7 +143,9 @@ impl Line {
                 Line { is_user: true, ..keep(text.into()) }
             }
             Some((name, None)) if name.eq_ignore_ascii_case("include") => keep(text.into()),
-            Some((name, None)) if name.eq_ignore_ascii_case(users::RENAME_COMMAND) => keep(text.into()),
+            Some((name, None)) if name.eq_ignore_ascii_case(users::RENAME_COMMAND) => {
+                keep(text.into())
+            }
             // The file was edited after startup. Keep the unrecognized line as a comment.
             _ => keep(format!("# ??? {text}")),
         }

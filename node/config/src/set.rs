@@ -75,7 +75,11 @@ impl Config {
     }
 
     /// Checks that every directive exists and can be set, and returns their table indexes.
-    fn settable_indexes(&self, pairs: &[(&[u8], &[u8])], is_local: bool) -> Result<Vec<usize>, SetError> {
+    fn settable_indexes(
+        &self,
+        pairs: &[(&[u8], &[u8])],
+        is_local: bool,
+    ) -> Result<Vec<usize>, SetError> {
         let mut indexes = Vec::with_capacity(pairs.len());
         for (name, _) in pairs {
             let name = String::from_utf8_lossy(name).into_owned();

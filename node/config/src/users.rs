@@ -22,7 +22,9 @@ pub enum PrincipalKind {
 impl PrincipalKind {
     /// Parses the first argument of a line, ignoring case.
     pub fn from_keyword(word: &[u8]) -> Option<PrincipalKind> {
-        let is_named = |principal_kind: &PrincipalKind| word.eq_ignore_ascii_case(principal_kind.keyword().as_bytes());
+        let is_named = |principal_kind: &PrincipalKind| {
+            word.eq_ignore_ascii_case(principal_kind.keyword().as_bytes())
+        };
         [PrincipalKind::User, PrincipalKind::Role].into_iter().find(is_named)
     }
 
@@ -82,7 +84,11 @@ impl Config {
             (None, _) if !renames => return Ok(false),
             (None, [old, new]) => self.renamed_commands.push([*old, *new].map(str::to_owned)),
             (Some(principal_kind), [name, rules @ ..]) => {
-                if self.users.iter().any(|known| known.principal_kind == principal_kind && known.name == *name) {
+                if self
+                    .users
+                    .iter()
+                    .any(|known| known.principal_kind == principal_kind && known.name == *name)
+                {
                     let error = format!(
                         "Duplicate {kind} found. A {kind} can only be defined once in config files"
                     );

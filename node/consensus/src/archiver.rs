@@ -19,9 +19,9 @@ use quoris_storage::{Archive, LogError, Watermarks};
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, timeout};
 
+use crate::env::Offload;
 use crate::log::SegmentStore;
 use crate::types::{Raft, RaftId};
-use crate::env::Offload;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -137,7 +137,8 @@ type PendingSince = Option<Instant>;
 impl Archiver {
     /// Runs until the group stops.
     pub(crate) async fn run(self, seed: u64) {
-        let (mut pending_since, mut backoff) = (None, Backoff::new(POLL_INTERVAL * 2, RETRY_MAX, seed));
+        let (mut pending_since, mut backoff) =
+            (None, Backoff::new(POLL_INTERVAL * 2, RETRY_MAX, seed));
         while self.raft.metrics().borrow_watched().running_state.is_ok() {
             let outcome = self.archive_due_entries(&mut pending_since).await;
             self.handle.record_attempt(outcome.is_err());
@@ -168,9 +169,7 @@ impl Archiver {
         let flush_index = *self.handle.flush_index.borrow();
         let is_due = |last| {
             let enough = self.segment_bytes * u64::from(1 + rank);
-            last < flush_index
-                || since.elapsed() >= delay
-                || self.store.bytes_after(last) >= enough
+            last < flush_index || since.elapsed() >= delay || self.store.bytes_after(last) >= enough
         };
         if known.is_some() && !is_due(known) {
             return Ok(());
@@ -183,12 +182,18 @@ impl Archiver {
         }
         while last < applied && is_due(last) {
             let (from, upto) = (last.map_or(0, |last| last + 1), applied.unwrap_or(0));
-            let Some(range) = self.store.archive_range(from, upto, self.segment_bytes) else { break };
+            let Some(range) = self.store.archive_range(from, upto, self.segment_bytes) else {
+                break;
+            };
             if last.is_some() && range.first > from {
                 if since.elapsed() < delay * GAP_DELAY_FACTOR {
                     break;
                 }
-                tracing::warn!(first = from, last = range.first - 1, "entries are missing from the archive; take a new backup");
+                tracing::warn!(
+                    first = from,
+                    last = range.first - 1,
+                    "entries are missing from the archive; take a new backup"
+                );
             }
             let (archive, log_dir, node) =
                 (self.handle.archive.clone(), self.log_dir.clone(), format!("{:016x}", self.me));

@@ -139,7 +139,7 @@ pub(crate) fn entry_from_wire(entry: wire::Entry) -> Result<Entry, Malformed> {
         wire::entry::Kind::Blank => EntryPayload::Blank,
         wire::entry::Kind::Batch => EntryPayload::Normal(Batch { stamp, payload: entry.payload }),
         wire::entry::Kind::Membership => membership_payload(entry.payload)?,
-        wire::entry::Kind::BatchInPieces => return Err(Malformed::Missing("payload")),
+        wire::entry::Kind::BatchChunked => return Err(Malformed::Missing("payload")),
     };
     Ok(Entry { log_id: LogId::new_term_index(entry.term, entry.index), payload })
 }

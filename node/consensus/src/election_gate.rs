@@ -56,6 +56,8 @@ impl ElectionGate {
     }
 
     pub(crate) fn may_campaign(&self) -> bool {
-        !self.is_recovering() && !self.is_quarantined() && !self.0.campaign_disabled.load(Ordering::Relaxed)
+        !self.is_recovering()
+            && !self.is_quarantined()
+            && !self.0.campaign_disabled.load(Ordering::Relaxed)
     }
 }

@@ -8,9 +8,9 @@ use quoris_storage::{Disk, Meta, Syncer};
 use crate::bus::Registry;
 use crate::clock::NodeClock;
 use crate::network::peers::Peers;
-use crate::watchdog::StallWatchdog;
 use crate::runtime::RngScope;
 use crate::timing::Durability;
+use crate::watchdog::StallWatchdog;
 
 /// Creates the [`Syncer`] of a shard's log for a durability level.
 pub type SyncerFactory = Arc<dyn Fn(Durability) -> io::Result<Syncer> + Send + Sync>;

@@ -104,59 +104,60 @@
 //! [`Unknown`]: Outcome::Unknown
 
 mod archiver;
-mod cache_retention;
 mod bus;
+mod cache_retention;
 mod clock;
 mod codec;
+mod election_gate;
+mod env;
 mod fault;
 mod group;
-mod log_size;
-mod snapshot_store;
 mod integrity;
 mod lease;
+mod load_progress;
 mod log;
+mod log_size;
 mod machine;
+mod machine_adapter;
 mod network;
 mod outcome;
-mod watchdog;
-mod election_gate;
-mod load_progress;
 mod runtime;
 mod snapshot_status;
-mod machine_adapter;
+mod snapshot_store;
+mod timeline;
 mod timing;
 mod tls;
 mod transport;
 mod types;
 mod watch;
-mod timeline;
-mod env;
+mod watchdog;
 
 pub use archiver::{ArchiveOptions, ArchiveStatus};
 pub use bus::{
-    Admin, Admission, Announcement, MigrationHandler, Bus, MigrationChunkStream, InterestStream, PubSubHandler, PublishStream,
-    ProposeError, ChunkAckStream, Registry, Secret, UNAUTHENTICATED_MAX,
+    Admin, Admission, Announcement, Bus, ChunkAckStream, InterestStream, MigrationChunkStream,
+    MigrationHandler, ProposeError, PubSubHandler, PublishStream, Registry, Secret,
+    UNAUTHENTICATED_MAX,
 };
 pub use clock::{CLOCK_SKEW_MAX_MS, Clock, ClockSkew, NodeClock};
+pub use env::{GroupEnv, Offload, SyncerFactory, sync_inline, sync_on_threads};
 pub use group::{
-    ExportWriter, GroupError, GroupHandle, GroupOptions, GroupStatus, LogKind, NotLeader, Role,
-    RaftState, MembershipStep, DesiredMembership,
+    DesiredMembership, ExportWriter, GroupError, GroupHandle, GroupOptions, GroupStatus, LogKind,
+    MembershipStep, NotLeader, RaftState, Role,
 };
-pub use log_size::CompactionLimits;
-pub use snapshot_store::{SnapshotVerifier, SnapshotLoader, BufferLoader};
 pub use integrity::IntegrityEvent;
-pub use machine::{StateMachine, SnapshotProgress};
+pub use load_progress::LoadProgress;
+pub use log_size::CompactionLimits;
+pub use machine::{SnapshotProgress, StateMachine};
 pub use network::peers::Peers;
 pub use outcome::{Outcome, OutcomeCallback};
-pub use watchdog::StallWatchdog;
 pub use quoris_backoff::Backoff;
 pub use quoris_storage::Stamp;
-pub use load_progress::LoadProgress;
 pub use runtime::RngScope;
 pub use snapshot_status::SnapshotStatus;
+pub use snapshot_store::{BufferLoader, SnapshotLoader, SnapshotVerifier};
+pub use timeline::{EntryTimeline, Stage};
 pub use timing::{Durability, Timing};
 pub use tls::{BusTls, Encryption};
 pub use transport::{AddressBook, Tcp, Transport};
 pub use types::{Committed, ENTRY_BYTES_MAX, GroupId, LogPosition, Proposal, RaftId};
-pub use timeline::{Stage, EntryTimeline};
-pub use env::{Offload, SyncerFactory, GroupEnv, sync_inline, sync_on_threads};
+pub use watchdog::StallWatchdog;

@@ -62,9 +62,22 @@ pub struct CompactionLimits {
 }
 
 impl LogSizeTracker {
-    pub(crate) fn new(me: RaftId, sizes: watch::Receiver<CompactionLimits>, due: mpsc::Sender<CompactionTask>) -> Self {
+    pub(crate) fn new(
+        me: RaftId,
+        sizes: watch::Receiver<CompactionLimits>,
+        due: mpsc::Sender<CompactionTask>,
+    ) -> Self {
         let checkpoints = VecDeque::new();
-        Self { me, applied: 0, counted_from: 0, limits: sizes, snapshot_bytes: 0, stagger_bytes: 0, checkpoints, tasks: due }
+        Self {
+            me,
+            applied: 0,
+            counted_from: 0,
+            limits: sizes,
+            snapshot_bytes: 0,
+            stagger_bytes: 0,
+            checkpoints,
+            tasks: due,
+        }
     }
 
     fn snapshot_threshold(&self) -> u64 {
@@ -78,7 +91,9 @@ impl LogSizeTracker {
         if self.checkpoints.back().is_none_or(|(_, at)| self.applied - at >= spacing) {
             self.checkpoints.push_back((index, self.applied));
         }
-        if self.applied - self.counted_from >= self.snapshot_threshold().saturating_sub(self.stagger_bytes) {
+        if self.applied - self.counted_from
+            >= self.snapshot_threshold().saturating_sub(self.stagger_bytes)
+        {
             self.counted_from = self.applied;
             self.stagger_bytes = 0;
             // The channel is full only if the compactor has yet to act on earlier requests.
@@ -102,7 +117,8 @@ impl LogSizeTracker {
         self.snapshot_bytes = snapshot_bytes;
         let mut upto = Some(index);
         if self.limits.borrow().retained > 0 {
-            let surplus = self.applied.saturating_sub(self.limits.borrow().retained.max(snapshot_bytes));
+            let surplus =
+                self.applied.saturating_sub(self.limits.borrow().retained.max(snapshot_bytes));
             let is_surplus = |(at, applied): &(u64, u64)| *at <= index && *applied <= surplus;
             let passed = self.checkpoints.partition_point(is_surplus);
             upto = self.checkpoints.drain(..passed).next_back().map(|(at, _)| at);

@@ -2,8 +2,8 @@
 
 use std::task::{Context, Poll};
 
-use crate::snapshot_store::{SnapshotVerifier, SnapshotLoader};
 use crate::load_progress::LoadProgress;
+use crate::snapshot_store::{SnapshotLoader, SnapshotVerifier};
 use crate::types::{Committed, LogPosition};
 
 /// Result of one step of serializing a snapshot.

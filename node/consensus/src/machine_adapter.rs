@@ -17,12 +17,12 @@ use tokio::time::Instant;
 
 use crate::cache_retention::LogCacheRetention;
 use crate::fault::GroupFault;
-use crate::log_size::LogSizeTracker;
-use crate::snapshot_store::{SnapshotData, SnapshotStore};
-use crate::machine::{StateMachine, SnapshotProgress};
-use crate::outcome::CommittedTags;
 use crate::load_progress::LoadProgress;
+use crate::log_size::LogSizeTracker;
+use crate::machine::{SnapshotProgress, StateMachine};
+use crate::outcome::CommittedTags;
 use crate::snapshot_status::SnapshotTracker;
+use crate::snapshot_store::{SnapshotData, SnapshotStore};
 use crate::types::{Committed, Entry, LogId, SnapshotMeta, StoredMembership, TypeConfig};
 
 type Snapshot = openraft::alias::SnapshotOf<TypeConfig, SnapshotData>;
@@ -134,12 +134,16 @@ impl MachineAdapter {
                 return Ok(());
             };
             load_progress.reset(data.len() + log_bytes(at));
-            let Err(corruption) = self.load_snapshot(&meta, &data, load_progress.clone()).await? else {
+            let Err(corruption) = self.load_snapshot(&meta, &data, load_progress.clone()).await?
+            else {
                 return Ok(());
             };
             let before = snapshots.previous_index(&data)?;
             if before < purged {
-                return Err(RestoreError::Gap(format!("{corruption:#}, and {}", describe_gap(before, purged))));
+                return Err(RestoreError::Gap(format!(
+                    "{corruption:#}, and {}",
+                    describe_gap(before, purged)
+                )));
             }
             tracing::error!(error = %format_args!("{corruption:#}"), "the newest snapshot is damaged and set aside");
             if !snapshots.quarantine(&data)? {
@@ -155,7 +159,8 @@ impl MachineAdapter {
         data: &SnapshotData,
         load_progress: LoadProgress,
     ) -> io::Result<anyhow::Result<()>> {
-        let (load, snapshots) = (self.state.machine.borrow().loader(), self.state.snapshots.clone());
+        let (load, snapshots) =
+            (self.state.machine.borrow().loader(), self.state.snapshots.clone());
         let loaded = match snapshots.read(data, load, load_progress).await? {
             Ok(loaded) => loaded,
             Err(corruption) => return Ok(Err(corruption)),
@@ -243,7 +248,11 @@ impl RaftStateMachine<TypeConfig> for MachineAdapter {
         Builder { state: SendWrapper::new(Rc::downgrade(&self.state)) }
     }
 
-    async fn install_snapshot(&mut self, meta: &SnapshotMeta, data: SnapshotData) -> io::Result<()> {
+    async fn install_snapshot(
+        &mut self,
+        meta: &SnapshotMeta,
+        data: SnapshotData,
+    ) -> io::Result<()> {
         let kept = self.state.snapshots.persist(meta, &data);
         kept.map_err(|error| self.fault.raise("write the snapshot", error))?;
         let taken = self
@@ -260,7 +269,11 @@ impl RaftStateMachine<TypeConfig> for MachineAdapter {
 }
 
 /// Describes the gap between the snapshots and the log, naming a quarantined file if there is one.
-fn describe_missing_snapshot(snapshots: &SnapshotStore, at: Option<u64>, purged: Option<u64>) -> io::Result<String> {
+fn describe_missing_snapshot(
+    snapshots: &SnapshotStore,
+    at: Option<u64>,
+    purged: Option<u64>,
+) -> io::Result<String> {
     let reach = describe_gap(at, purged);
     Ok(match snapshots.quarantined()?.first() {
         Some(path) => format!("{}: a damaged snapshot, and {reach}", path.display()),
@@ -360,7 +373,10 @@ async fn write(state: &State) -> Result<Snapshot, SnapshotBuildError> {
             SnapshotProgress::More if chunk.len() < CHUNK_BYTES && !ends_split_record => {}
             SnapshotProgress::More | SnapshotProgress::Complete => {
                 state.snapshot_tracker.on_written(chunk.len());
-                writer.write(&mut chunk, is_inside_record).await.map_err(SnapshotBuildError::Failed)?;
+                writer
+                    .write(&mut chunk, is_inside_record)
+                    .await
+                    .map_err(SnapshotBuildError::Failed)?;
                 is_record_split = is_inside_record;
                 // Leave the node thread and the CPU to other work.
                 tokio::time::sleep(CHUNK_PAUSE).await;

@@ -17,9 +17,9 @@ use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 
 use crate::codec::{self, Malformed};
+use crate::env::Offload;
 use crate::load_progress::LoadProgress;
 use crate::types::{GroupId, LogId, SnapshotMeta};
-use crate::env::Offload;
 
 /// The previous snapshot is kept as a fallback, in case the newest is corrupt and the log still
 /// reaches back far enough.
@@ -213,7 +213,9 @@ impl SnapshotStore {
     /// Returns the index of the snapshot that precedes this one.
     pub(crate) fn previous_index(&self, snapshot: &SnapshotData) -> io::Result<Option<u64>> {
         match (self, snapshot) {
-            (Self::Files { snapshots, .. }, SnapshotData::File(file)) => Ok(snapshots.previous_index(file)?),
+            (Self::Files { snapshots, .. }, SnapshotData::File(file)) => {
+                Ok(snapshots.previous_index(file)?)
+            }
             _ => Ok(None),
         }
     }
@@ -294,7 +296,9 @@ impl SnapshotSink {
     pub(crate) async fn finish(self) -> io::Result<SnapshotData> {
         match self {
             Self::Bytes(bytes) => Ok(SnapshotData::Bytes(bytes.into())),
-            Self::Inline { writer, snapshots } => Ok(SnapshotData::File(finish(*writer, &snapshots)?)),
+            Self::Inline { writer, snapshots } => {
+                Ok(SnapshotData::File(finish(*writer, &snapshots)?))
+            }
             Self::Thread { chunks: pieces, written } => {
                 // If the thread has failed, its result carries the error.
                 let _ = pieces.send(WriterMessage::End).await;

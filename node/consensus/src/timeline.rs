@@ -95,11 +95,8 @@ mod tests {
         for (stage, last, millis) in events {
             timeline.push(StageEvent { stage, last, at: at(millis) });
         }
-        let expected = [
-            (Stage::Written, at(10)),
-            (Stage::Durable, at(12)),
-            (Stage::Replicated(3), at(14)),
-        ];
+        let expected =
+            [(Stage::Written, at(10)), (Stage::Durable, at(12)), (Stage::Replicated(3), at(14))];
         // An event from before the proposal refers to a different entry at the same index.
         assert_eq!(timeline.stages_of(5, at(1)), BTreeMap::from(expected));
         assert_eq!(timeline.stages_of(7, at(1)), BTreeMap::new());

@@ -25,8 +25,8 @@ use quoris_proto::raft as wire;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
 
-use crate::network::peers::{Lane, Peers};
 use crate::election_gate::ElectionGate;
+use crate::network::peers::{Lane, Peers};
 use crate::timing::Timing;
 use crate::types::{GroupId, Raft, RaftId};
 

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cluster::Cluster;
-use common::{TIMEOUT, Setup, run};
+use common::{Setup, TIMEOUT, run};
 use quoris_consensus::ArchiveOptions;
 use quoris_storage::{Archive, LogItem, LogTail, RealDisk, RecordKind};
 use tempfile::TempDir;
@@ -51,7 +51,9 @@ async fn until(what: &str, mut is_true: impl FnMut() -> bool) {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     };
-    tokio::time::timeout(TIMEOUT, poll).await.unwrap_or_else(|_| panic!("timed out waiting until {what}"));
+    tokio::time::timeout(TIMEOUT, poll)
+        .await
+        .unwrap_or_else(|_| panic!("timed out waiting until {what}"));
 }
 
 #[test]

@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use cluster::Cluster;
-use common::{TestAddressBook, CLUSTER, NodeConfig, Kind, Setup, run};
+use common::{CLUSTER, Kind, NodeConfig, Setup, TestAddressBook, run};
 use quoris_consensus::{
     Announcement, Durability, GroupError, GroupId, Outcome, ProposeError, Role, Secret,
 };
@@ -191,7 +191,8 @@ fn unauthenticated_peer_is_rejected() {
 fn a_node_without_a_secret_has_no_peers() {
     run(async {
         let book = TestAddressBook::default();
-        let alone = NodeConfig::new(1, &book, &Setup { secret: None, ..Setup::default() }).start().await;
+        let alone =
+            NodeConfig::new(1, &book, &Setup { secret: None, ..Setup::default() }).start().await;
         alone.group.initialize(BTreeSet::from([1])).await.unwrap();
         alone.wait_for_state("leads", |state| state.is_ready).await;
         for secret in [None, Secret::new("anything")] {
@@ -230,7 +231,8 @@ fn members_can_be_added_and_removed() {
             cluster.restart(id).await;
             cluster.nodes[&1].group.add_learner(id).await.unwrap();
         }
-        let learner = cluster.nodes[&2].wait_for_state("follows node 1", |s| s.leader == Some(1)).await;
+        let learner =
+            cluster.nodes[&2].wait_for_state("follows node 1", |s| s.leader == Some(1)).await;
         assert_eq!(learner.role, Role::Learner);
         let three = BTreeSet::from([1, 2, 3]);
         cluster.nodes[&1].group.change_voters(three.clone(), true).await.unwrap();
@@ -291,8 +293,9 @@ fn leader_with_failed_disk_stops_and_is_replaced() {
 
             let id = old.id;
             let next = 1 + id % 3;
-            let successor = cluster.nodes[&next]
-                .wait_for_state("sees a new leader", |s| s.leader.is_some_and(|leader| leader != id));
+            let successor = cluster.nodes[&next].wait_for_state("sees a new leader", |s| {
+                s.leader.is_some_and(|leader| leader != id)
+            });
             let successor = successor.await.leader.unwrap();
             cluster.nodes[&successor].wait_for_state("is ready", |s| s.is_ready).await;
             cluster.nodes[&successor].propose("after").await.unwrap();

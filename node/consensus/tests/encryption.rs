@@ -84,7 +84,8 @@ async fn tap(cluster: &mut Cluster, id: u64) -> Tapped {
     cluster.kill(id).await;
     let listener = tapped.bind(([127, 0, 0, 1], 0).into()).await.unwrap();
     cluster.book.0.lock().unwrap().insert(id, listener.0.local_addr().unwrap());
-    let node = cluster.configs[&id].start_over(&tapped, listener, RecordingMachine::default()).await;
+    let node =
+        cluster.configs[&id].start_over(&tapped, listener, RecordingMachine::default()).await;
     cluster.nodes.insert(id, node);
     tapped
 }

@@ -9,7 +9,7 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use common::{TestAddressBook, NodeConfig, RecordingMachine, Node, Setup};
+use common::{Node, NodeConfig, RecordingMachine, Setup, TestAddressBook};
 use quoris_consensus::{RaftId, Timing, Transport};
 use tokio::io::DuplexStream;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
@@ -55,8 +55,10 @@ struct Cluster {
 impl Cluster {
     async fn start() -> Cluster {
         let (book, setup) = (TestAddressBook::default(), Setup::default());
-        let configs: BTreeMap<_, _> = (1..=3).map(|id| (id, NodeConfig::new(id, &book, &setup))).collect();
-        let mut cluster = Cluster { network: MemoryNetwork::default(), configs, nodes: BTreeMap::new() };
+        let configs: BTreeMap<_, _> =
+            (1..=3).map(|id| (id, NodeConfig::new(id, &book, &setup))).collect();
+        let mut cluster =
+            Cluster { network: MemoryNetwork::default(), configs, nodes: BTreeMap::new() };
         for id in 1..=3 {
             let address = ([127, 0, 0, 1], 1000 + id as u16).into();
             book.0.lock().unwrap().insert(id, address);
@@ -72,7 +74,8 @@ impl Cluster {
 
     async fn start_node(&mut self, id: RaftId) {
         let listener = self.network.bind(self.address(id)).await.unwrap();
-        let start = self.configs[&id].start_over(&self.network, listener, RecordingMachine::default());
+        let start =
+            self.configs[&id].start_over(&self.network, listener, RecordingMachine::default());
         let node = start.await;
         self.nodes.insert(id, node);
     }
@@ -120,7 +123,10 @@ fn closed_port_shortens_failover_to_the_lease() {
             assert!(outage >= lease, "a leader was elected before the lease expired: {outage:?}");
             assert!(outage < election_max + heartbeat, "{outage:?}");
             let outage = cluster.outage(true).await;
-            assert!(outage >= lease + election_min, "an open port must not shorten the election timeout: {outage:?}");
+            assert!(
+                outage >= lease + election_min,
+                "an open port must not shorten the election timeout: {outage:?}"
+            );
         }
     });
 }

@@ -10,7 +10,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use cluster::Cluster;
-use common::{TestAddressBook, CLUSTER, NodeConfig, RecordingMachine, SECRET, Setup, run};
+use common::{CLUSTER, NodeConfig, RecordingMachine, SECRET, Setup, TestAddressBook, run};
 use quoris_consensus::{GroupHandle, GroupStatus, NotLeader, Outcome, RaftId, Timing};
 use quoris_proto::raft as wire;
 use quoris_proto::raft::raft_client::RaftClient;
@@ -159,7 +159,11 @@ fn transfer_revokes_the_lease_before_notifying_followers() {
                 break;
             }
             tokio::time::sleep(Duration::from_millis(1)).await;
-            assert_eq!(cluster.nodes[&target].group.term(), term, "the target was notified too early");
+            assert_eq!(
+                cluster.nodes[&target].group.term(),
+                term,
+                "the target was notified too early"
+            );
         }
         assert!(!old.group.can_read(now), "the lease is also invalid for earlier requests");
         transfer.await.unwrap();

@@ -5,14 +5,17 @@ mod cluster;
 mod common;
 
 use cluster::Cluster;
-use common::{NodeConfig, TIMEOUT, Setup, run};
-use quoris_consensus::{RaftId, DesiredMembership};
+use common::{NodeConfig, Setup, TIMEOUT, run};
+use quoris_consensus::{DesiredMembership, RaftId};
 use tokio::time::Instant;
 
 /// Reconciles the membership on the current leader, with writes between the steps, until the group
 /// has these voters.
 async fn settle(cluster: &Cluster, voters: &[RaftId], written: &mut usize) {
-    let wanted = DesiredMembership { voters: voters.iter().copied().collect(), ..DesiredMembership::default() };
+    let wanted = DesiredMembership {
+        voters: voters.iter().copied().collect(),
+        ..DesiredMembership::default()
+    };
     let settled = async {
         loop {
             let leader = cluster.leader().await;

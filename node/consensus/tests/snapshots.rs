@@ -11,7 +11,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use cluster::Cluster;
-use common::{TestAddressBook, NodeConfig, RecordingMachine, Node, Setup, run};
+use common::{Node, NodeConfig, RecordingMachine, Setup, TestAddressBook, run};
 use quoris_consensus::{GroupError, GroupHandle};
 use quoris_storage::disk::Fault;
 use quoris_storage::{OpenMode, read_file};

@@ -10,7 +10,7 @@ use std::sync::mpsc;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use common::{TestAddressBook, NodeConfig, Setup, run, until};
+use common::{NodeConfig, Setup, TestAddressBook, run, until};
 use quoris_consensus::{LogPosition, Outcome, RaftId, RaftState};
 use tokio::sync::{mpsc as orders, oneshot, watch};
 
@@ -80,7 +80,8 @@ async fn serve(
 
 async fn start_three_nodes() -> Vec<Remote> {
     let (book, setup) = (TestAddressBook::default(), Setup { watchdog: true, ..Setup::default() });
-    let nodes: Vec<_> = (1..=3).map(|id| Remote::start(NodeConfig::new(id, &book, &setup))).collect();
+    let nodes: Vec<_> =
+        (1..=3).map(|id| Remote::start(NodeConfig::new(id, &book, &setup))).collect();
     nodes[0].order(Command::Initialize(BTreeSet::from([1, 2, 3])));
     for node in &nodes {
         let mut state = node.state.clone();

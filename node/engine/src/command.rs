@@ -59,7 +59,9 @@ impl Command {
                 continue;
             }
             let access = self.effective_access(spec.access, args);
-            if let (BeginSearch::Index(at), FindKeys::Range { last: 0, .. }) = (spec.begin, spec.find) {
+            if let (BeginSearch::Index(at), FindKeys::Range { last: 0, .. }) =
+                (spec.begin, spec.find)
+            {
                 if at < args.len() && predicate(at, access) {
                     return Some(at);
                 }

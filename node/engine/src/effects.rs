@@ -64,15 +64,9 @@ impl EventClass {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Effect {
     /// A key was modified or deleted.
-    Touched {
-        db: u16,
-        key: Vec<u8>,
-    },
+    Touched { db: u16, key: Vec<u8> },
     /// Clients blocked on a key can be answered, although its value did not change.
-    Ready {
-        db: u16,
-        key: Vec<u8>,
-    },
+    Ready { db: u16, key: Vec<u8> },
     /// A keyspace notification.
     Notify {
         class: EventClass,

@@ -17,9 +17,9 @@ use crate::effects::{Effects, Interests};
 use crate::error::{CommandError, DB_OUT_OF_RANGE, REPLY_TOO_LARGE, Result, WRONG_TYPE};
 use crate::growth::{REPEATED_ARGS_MIN, check_repeated_sources};
 use crate::keyspace::{DefragCursor, Entry, Garbage, Key, KeyHasher, Keyspace, ValueRef};
-use crate::propagation::{self, ReplicationStream, ReplicationBuffer};
+use crate::propagation::{self, ReplicationBuffer, ReplicationStream};
 use crate::rng::Rng;
-use crate::scripting::{ScriptHooks, Caller, ReadOnlyReason, ScriptHost, Scripting};
+use crate::scripting::{Caller, ReadOnlyReason, ScriptHooks, ScriptHost, Scripting};
 use crate::settings::Settings;
 use crate::slots::Export;
 use crate::snapshot::SnapshotWriter;
@@ -248,7 +248,10 @@ impl Engine {
             feed.enter(self.term, stamp.seed);
         }
         let effects = Effects {
-            replication: ReplicationBuffer::for_stream(self.replication_stream.as_ref(), stamp.engine_version),
+            replication: ReplicationBuffer::for_stream(
+                self.replication_stream.as_ref(),
+                stamp.engine_version,
+            ),
             charged_before: self.charged_bytes,
             ..Effects::default()
         };

@@ -140,7 +140,8 @@ impl Engine {
         rng: &mut Rng,
         work: &mut WorkBudget,
     ) -> Victims {
-        let mut victims = Victims { is_exhausted: self.evictable_count(policy) == 0, ..Victims::default() };
+        let mut victims =
+            Victims { is_exhausted: self.evictable_count(policy) == 0, ..Victims::default() };
         let mut sample = Vec::new();
         let has_blessed = self.databases().any(|(_, database)| database.blessed_len() > 0);
         // Beyond half of the keys, most samples would be duplicates.
@@ -268,7 +269,8 @@ mod tests {
         for order in [EvictionOrder::Lru, EvictionOrder::Lfu] {
             let (mut engine, mut rng) = (engine(4000), Rng::new(3));
             let policy = EvictionPolicy { order, volatile_only: false, samples_per_victim: 10 };
-            let clock = |now_ms| AccessClock { now_ms, track_frequency: order == EvictionOrder::Lfu };
+            let clock =
+                |now_ms| AccessClock { now_ms, track_frequency: order == EvictionOrder::Lfu };
             for entry in engine.keyspace.database(0).entries() {
                 entry.set_access(clock(NOW_MS).fresh());
             }
@@ -319,8 +321,11 @@ mod tests {
             assert!(engine.keyspace.database_mut(0).bless(&key, true));
         }
         for only_expiring in [false, true] {
-            let policy =
-                EvictionPolicy { order: EvictionOrder::Lru, volatile_only: only_expiring, samples_per_victim: 5 };
+            let policy = EvictionPolicy {
+                order: EvictionOrder::Lru,
+                volatile_only: only_expiring,
+                samples_per_victim: 5,
+            };
             let (mut rng, mut work) = (Rng::new(2), WorkBudget::with_limit(1000));
             let victims = engine.find_victims(policy, 1, NOW_MS, &mut rng, &mut work);
             assert!(victims.keys.is_empty() && victims.is_exhausted);
@@ -329,11 +334,20 @@ mod tests {
 
     #[test]
     fn reports_exhaustion_without_evictable_keys() {
-        let policy =
-            EvictionPolicy { order: EvictionOrder::Lru, volatile_only: true, samples_per_victim: 5 };
+        let policy = EvictionPolicy {
+            order: EvictionOrder::Lru,
+            volatile_only: true,
+            samples_per_victim: 5,
+        };
         let mut engine = engine(1);
         let find = |engine: &Engine| {
-            engine.find_victims(policy, 1, NOW_MS, &mut Rng::new(2), &mut WorkBudget::with_limit(1000))
+            engine.find_victims(
+                policy,
+                1,
+                NOW_MS,
+                &mut Rng::new(2),
+                &mut WorkBudget::with_limit(1000),
+            )
         };
         assert_eq!(find(&engine).keys, [(0, b"key:0".to_vec())]);
         let key = engine.keyspace.key(b"key:0");

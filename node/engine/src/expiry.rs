@@ -3,7 +3,7 @@
 use alloc::vec::Vec;
 
 use crate::engine::Engine;
-use crate::keyspace::{ExpiryScanCursor, ExpiryScan};
+use crate::keyspace::{ExpiryScan, ExpiryScanCursor};
 use crate::work::WorkBudget;
 
 /// Position of an incremental [`Engine::find_expired`] scan.
@@ -59,8 +59,13 @@ impl Engine {
         work: &mut WorkBudget,
     ) -> Expired {
         let mut expired = Expired::default();
-        let mut search =
-            ExpiryScan { now_ms, remaining: limit, work, found: Vec::new(), has_more_fields: false };
+        let mut search = ExpiryScan {
+            now_ms,
+            remaining: limit,
+            work,
+            found: Vec::new(),
+            has_more_fields: false,
+        };
         while cursor.db < self.keyspace.database_count() {
             let database = self.keyspace.database_mut(cursor.db);
             let is_end = database.scan_expired(&mut cursor.within, &mut search);

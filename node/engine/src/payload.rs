@@ -8,10 +8,10 @@ use alloc::vec::Vec;
 
 use quoris_resp::{Limits, Parsed, Protocol, RequestParser, Span, Writer};
 
-use crate::prefetch::{PREFETCH_BATCH, PrefetchTarget};
 use crate::command::{Args, Command, PreparedKey};
-use crate::engine::{EntryApplier, Engine};
+use crate::engine::{Engine, EntryApplier};
 use crate::error::CommandError;
+use crate::prefetch::{PREFETCH_BATCH, PrefetchTarget};
 use crate::spec::{BeginSearch, Spec};
 
 /// Marks the rest of a payload as writes that a Redis master has already executed, taken from its
@@ -138,7 +138,10 @@ impl<'p> PayloadReader<'p> {
         self.spans.clear();
         self.group.clear();
         self.marker = None;
-        while self.at < self.payload.len() && self.group.len() < PREFETCH_BATCH && self.marker.is_none() {
+        while self.at < self.payload.len()
+            && self.group.len() < PREFETCH_BATCH
+            && self.marker.is_none()
+        {
             let start = self.at;
             let rest = &self.payload[start..];
             let parsed = parser.next(rest, &limits, &mut spans, &mut words);
@@ -148,10 +151,12 @@ impl<'p> PayloadReader<'p> {
             self.at += consumed;
             let args = Args::new(rest, &spans);
             if args[0].eq_ignore_ascii_case(b"select") {
-                let number = quoris_resp::parse_i64(&args[1]).expect("the leader encodes SELECT with an integer");
+                let number = quoris_resp::parse_i64(&args[1])
+                    .expect("the leader encodes SELECT with an integer");
                 self.db = number as u16;
             } else if let Some(marker) = parse_marker(&args[0]) {
-                let matters = engine.replication_stream().is_some() || matches!(marker, Marker::Replay);
+                let matters =
+                    engine.replication_stream().is_some() || matches!(marker, Marker::Replay);
                 self.marker = matters.then_some(marker);
             } else {
                 let command = engine.resolve(&args).ok_or_else(|| {
@@ -178,7 +183,8 @@ impl<'p> PayloadReader<'p> {
         }
         let mut upcoming = [None; PREFETCH_BATCH];
         for (queued, upcoming) in self.group.iter().zip(&mut upcoming) {
-            *upcoming = PrefetchTarget::new(queued.db, queued.command.spec.group, &self.args(queued));
+            *upcoming =
+                PrefetchTarget::new(queued.db, queued.command.spec.group, &self.args(queued));
         }
         engine.prefetch(&upcoming);
     }

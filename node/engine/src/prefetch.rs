@@ -53,8 +53,10 @@ impl Engine {
         }
         let (mut found, mut len) = ([None; PREFETCH_BATCH], 0);
         for target in targets() {
-            let entry = self.keyspace.database(target.db).prefetch_entry(target.key.slot, target.key.hash);
-            if let (Some(entry), Some(member), true) = (entry, target.member, len < PREFETCH_BATCH) {
+            let entry =
+                self.keyspace.database(target.db).prefetch_entry(target.key.slot, target.key.hash);
+            if let (Some(entry), Some(member), true) = (entry, target.member, len < PREFETCH_BATCH)
+            {
                 found[len] = Some((entry, member));
                 len += 1;
             }
@@ -74,7 +76,8 @@ fn prefetch_members(found: &[Option<(&Entry, &[u8])>]) {
         ValueRef::Hash(hash) => hash.prefetch(),
         _ => {}
     });
-    let mut searches: [Option<LookupPrefetch<'_>>; PREFETCH_BATCH] = [const { None }; PREFETCH_BATCH];
+    let mut searches: [Option<LookupPrefetch<'_>>; PREFETCH_BATCH] =
+        [const { None }; PREFETCH_BATCH];
     for ((entry, member), search) in found().zip(&mut searches) {
         *search = match entry.value() {
             ValueRef::Set(set) => set.begin_search(member),

@@ -210,7 +210,8 @@ fn assert_round_trips(session: &mut Session) {
     source.engine.begin_export([7; 20], slots.clone());
     while {
         chunk.clear();
-        let exported = source.engine.export([7; 20], &mut chunk, &mut WorkBudget::with_limit(100_000));
+        let exported =
+            source.engine.export([7; 20], &mut chunk, &mut WorkBudget::with_limit(100_000));
         if !chunk.is_empty() {
             let reply = target.call(&[b"quoris.import", job.as_bytes(), b"1", &chunk]);
             assert!(matches!(reply, Reply::Integer(_)), "{reply:?}");
@@ -278,7 +279,11 @@ fn streams_with_deleted_entries_out_of_order_can_be_loaded_and_used() {
             assert_round_trips(&mut session);
             run_line(&mut session, &format!("XADD a {next} x y"));
             assert_round_trips(&mut session);
-            assert_eq!(run_line(&mut session, &format!("XDEL a {next}")), Reply::Integer(1), "{lines}");
+            assert_eq!(
+                run_line(&mut session, &format!("XDEL a {next}")),
+                Reply::Integer(1),
+                "{lines}"
+            );
         }
     }
 }
@@ -318,7 +323,9 @@ fn no_command_allocates_much_more_than_its_limit() {
             if step % 20 == 0 {
                 session.limit = None;
                 run_line(&mut session, "DEL a b c");
-                seed_values(group, &value).iter().for_each(|line| drop(run_line(&mut session, line)));
+                seed_values(group, &value)
+                    .iter()
+                    .for_each(|line| drop(run_line(&mut session, line)));
             }
             let mut words = boundary_request(&session.engine, group, &mut rng);
             if words.len() > 2 && rng.below(2) == 0 {

@@ -224,7 +224,8 @@ fn write_to_removed_database_is_deterministic() {
     }
     assert_eq!(straight.engine.digest(), restored.engine.digest());
     // A read in a database that no longer exists returns an error.
-    restored.engine = Engine::restore(&Session::new(1).engine.snapshot()).expect("a valid snapshot");
+    restored.engine =
+        Engine::restore(&Session::new(1).engine.snapshot()).expect("a valid snapshot");
     restored.db = 40;
     assert!(run_line(&mut restored, "GET b").contains("out of range"));
 }

@@ -57,7 +57,11 @@ fn growth_history_is_not_observable() {
             }
         }
         restored.restart();
-        assert_eq!(observable_replies(&mut grown), observable_replies(&mut restored), "at {to} elements");
+        assert_eq!(
+            observable_replies(&mut grown),
+            observable_replies(&mut restored),
+            "at {to} elements"
+        );
         assert_eq!(grown.engine.digest(), restored.engine.digest(), "at {to} elements");
     }
 }

@@ -10,10 +10,10 @@ use quoris_engine::spec::Group;
 const INTRODUCTION: &str = "\
 # Data commands
 
-What a node understands, family by family; the commands about connections, the server and the
-cluster have [a page of their own](server-commands.md). A name, its arguments and its errors are those of Redis
-8.8; `since` is the release of Redis (or Valkey) that brought it. The last column says what a user
-of Redis would notice.
+This page lists the data commands by family. Commands for connections, the server and the cluster
+are under [Server commands](server-commands.md). Names, arguments and errors match Redis 8.8. *Since*
+is the Redis (or Valkey) release that introduced the command. The last column lists differences from
+Redis.
 
 Three differences apply to all commands:
 

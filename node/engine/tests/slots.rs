@@ -155,7 +155,8 @@ impl Migration {
 
     /// Exports and imports one chunk. Returns `true` if no keys remain.
     fn send(&mut self) -> bool {
-        let (mut chunk, mut work) = (Vec::new(), WorkBudget::with_limit(1 + self.random.below(300)));
+        let (mut chunk, mut work) =
+            (Vec::new(), WorkBudget::with_limit(1 + self.random.below(300)));
         let exported = self.source.engine.export(JOB, &mut chunk, &mut work).expect("begun");
         if !chunk.is_empty() {
             for session in [&mut self.target, &mut self.follower] {
@@ -163,7 +164,11 @@ impl Migration {
                 assert!(matches!(reply, Reply::Integer(1..)), "{reply:?}");
             }
         }
-        assert_eq!(run_line(&mut self.target, "DBSIZE"), "(integer) 0", "staged keys are invisible");
+        assert_eq!(
+            run_line(&mut self.target, "DBSIZE"),
+            "(integer) 0",
+            "staged keys are invisible"
+        );
         exported.keys_left == 0
     }
 
@@ -325,7 +330,10 @@ fn frequently_modified_large_value_waits_for_seal() {
     assert_eq!(change(&mut target, "stage", 1, &slots), "OK");
     let mut send = |source: &mut Session| {
         let mut chunk = Vec::new();
-        let exported = source.engine.export(JOB, &mut chunk, &mut WorkBudget::with_limit(1000)).expect("begun");
+        let exported = source
+            .engine
+            .export(JOB, &mut chunk, &mut WorkBudget::with_limit(1000))
+            .expect("begun");
         if !chunk.is_empty() {
             assert!(matches!(import(&mut target, 1, &chunk), Reply::Integer(1..)));
         }
@@ -404,9 +412,14 @@ fn staged_keys_are_invisible() {
     assert_eq!(change(&mut target, "stage", 1, &slots), "OK");
     source.engine.begin_export(JOB, slots.clone());
     let mut chunk = Vec::new();
-    let exported = source.engine.export(JOB, &mut chunk, &mut WorkBudget::with_limit(1000)).expect("begun");
+    let exported =
+        source.engine.export(JOB, &mut chunk, &mut WorkBudget::with_limit(1000)).expect("begun");
     assert_eq!((exported.keys_sent, exported.keys_left, exported.is_first_pass_done), (3, 0, true));
-    assert_eq!(import(&mut target, 1, &chunk), Reply::Integer(4), "three keys and one database record");
+    assert_eq!(
+        import(&mut target, 1, &chunk),
+        Reply::Integer(4),
+        "three keys and one database record"
+    );
     target.restart();
     target.now_ms += 100;
     let found = target.engine.find_expired(

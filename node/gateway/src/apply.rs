@@ -8,20 +8,20 @@ use std::rc::Rc;
 use quoris_engine::effects::Effects;
 use quoris_engine::scripting::ReadOnlyReason;
 use quoris_engine::spec::Flags;
-use quoris_engine::{PREFETCH_BATCH, EntryApplier, Engine, ReadParams, Stamp, PrefetchTarget};
+use quoris_engine::{Engine, EntryApplier, PREFETCH_BATCH, PrefetchTarget, ReadParams, Stamp};
 use quoris_resp::{Protocol, Writer};
 use tokio::time::Instant;
 
+use crate::batch::{Batch, Item, ItemKind};
 use crate::blocking::{Waiter, is_null_reply, may_block};
+use crate::command_timer::CommandTimer;
 use crate::dispatch::{OUTPUT_PAUSE_BYTES, apply_reply_mode};
 use crate::gateway::Gateway;
 use crate::observe::ExecutedCommand;
 use crate::scripts::ReadOnlyVariant;
 use crate::session::{CloseState, Session};
-use crate::command_timer::CommandTimer;
 use crate::tracking::Writers;
 use crate::transactions::run_node;
-use crate::batch::{Batch, Item, ItemKind};
 
 /// Runs a batch that this node proposed, and appends the replies to its sessions' outputs.
 pub(crate) fn run(gateway: &Rc<Gateway>, stamp: Stamp, batch: &Batch) -> (Effects, Writers) {
@@ -216,7 +216,9 @@ impl<'a> BatchRunner<'a> {
         let ran = ExecutedCommand { session, entry, args, db: item.db, time };
         if entry.has(Flags::BLOCKING) && self.exec.is_none() {
             let found = match item.kind {
-                ItemKind::Read | ItemKind::BlockedRead => result.is_ok() && !is_null_reply(&output[reply_start..]),
+                ItemKind::Read | ItemKind::BlockedRead => {
+                    result.is_ok() && !is_null_reply(&output[reply_start..])
+                }
                 _ => !applying.would_block(),
             };
             let stays_blocked = if is_retry {
@@ -305,7 +307,8 @@ impl<'a> BatchRunner<'a> {
                     self.gateway.monitor_script(session, entry, args, item.db);
                 }
                 let command = entry.as_read.expect("the command is a script");
-                let (at, as_read) = (self.read_at(item, session), ReadOnlyVariant { command, reason });
+                let (at, as_read) =
+                    (self.read_at(item, session), ReadOnlyVariant { command, reason });
                 self.gateway.read_script(session, (entry, as_read), at, args, output);
             }
         }
@@ -316,7 +319,13 @@ impl<'a> BatchRunner<'a> {
     /// Completes the reply that starts at `reply_start`. The `EXEC` reply ends with that of its
     /// last command.
     #[inline]
-    fn finish_reply(&mut self, item: &'a Item, session: &Session, output: &mut Vec<u8>, reply_start: usize) {
+    fn finish_reply(
+        &mut self,
+        item: &'a Item,
+        session: &Session,
+        output: &mut Vec<u8>,
+        reply_start: usize,
+    ) {
         let (entry, args) = (self.gateway.registry.entry(item.number), self.batch.args(item));
         let ran = ExecutedCommand { session, entry, args, db: item.db, time: None };
         self.gateway.record_reply_size(output.len() - reply_start, &ran);

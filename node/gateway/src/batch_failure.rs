@@ -3,13 +3,13 @@
 use quoris_engine::CommandError;
 use quoris_resp::Writer;
 
+use crate::batch::{Failure, Item, ItemKind};
 use crate::blocking::UnblockReason;
 use crate::dispatch::apply_reply_mode;
 use crate::frontend::resume_after_batch;
 use crate::gateway::Gateway;
 use crate::node_error;
 use crate::session::Session;
-use crate::batch::{Failure, Item, ItemKind};
 
 /// Sends error replies for the pending batch `tag`.
 pub(crate) fn fail_batch(gateway: &Gateway, tag: u64, failure: &Failure) {
@@ -35,7 +35,10 @@ pub(crate) fn fail_batch(gateway: &Gateway, tag: u64, failure: &Failure) {
                 match failure {
                     Failure::Unknown if item.kind == ItemKind::BlockedWrite => {
                         gateway.on_attempt_failed(&range.session);
-                        gateway.unblock_client(&range.session, UnblockReason::Error(node_error::OUTCOME_UNKNOWN));
+                        gateway.unblock_client(
+                            &range.session,
+                            UnblockReason::Error(node_error::OUTCOME_UNKNOWN),
+                        );
                     }
                     _ => gateway.on_attempt_failed(&range.session),
                 }

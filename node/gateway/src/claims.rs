@@ -31,7 +31,10 @@ const ANSWERED_INTERVAL: Duration = Duration::from_secs(2);
 impl Gateway {
     /// Fails with `CLUSTERDOWN` if this node has yet to join its cluster, or was removed from it.
     pub(crate) fn check_membership(&self) -> Result {
-        self.shard.cluster().membership_error().map_or(Ok(()), |text| Err(CommandError::fixed(text)))
+        self.shard
+            .cluster()
+            .membership_error()
+            .map_or(Ok(()), |text| Err(CommandError::fixed(text)))
     }
 
     /// Whether a request is `CLUSTER CLAIM` with a proof of the default user's password, and that user

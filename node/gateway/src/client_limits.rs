@@ -22,7 +22,8 @@ impl Gateway {
         if !session.authenticated.get() {
             self.limit_unauthenticated(session);
         }
-        let bytes = if session.close_state() == CloseState::Now { 0 } else { session.memory_usage() };
+        let bytes =
+            if session.close_state() == CloseState::Now { 0 } else { session.memory_usage() };
         self.sessions.set_memory_usage(session, bytes);
         self.evict_clients();
     }

@@ -3,8 +3,8 @@
 use std::rc::Rc;
 use std::time::Duration;
 
-use quoris_world::Exit;
-use quoris_world::event_log::Event;
+use quoris_env::Exit;
+use quoris_env::event_log::Event;
 use tokio::time::{Instant, sleep};
 
 use crate::blocking::UnblockReason;
@@ -28,8 +28,11 @@ pub(crate) async fn run(gateway: Rc<Gateway>) {
         gateway.sample(now);
         let newest = gateway.shard.group().status().snapshot;
         let changes = gateway.shard.counts.changes.get();
-        if gateway.shard.saves.detect_automatic_snapshot(newest, gateway.shard.unix_ms(now), changes)
-            && let Some(position) = newest
+        if gateway.shard.saves.detect_automatic_snapshot(
+            newest,
+            gateway.shard.unix_ms(now),
+            changes,
+        ) && let Some(position) = newest
         {
             let event = Event::SnapshotTaken { index: position.index, took_ms: None };
             gateway.event_log.record(event);
@@ -52,7 +55,8 @@ fn close_idle(gateway: &Gateway) {
     let now_ms = gateway.shard.unix_ms(Instant::now());
     for session in gateway.sessions.list() {
         let idle_ms = now_ms.saturating_sub(session.active_ms.get());
-        let receives_pushes = session.is_subscriber.get() || session.replica_link.borrow().is_some();
+        let receives_pushes =
+            session.is_subscriber.get() || session.replica_link.borrow().is_some();
         let is_exempt = receives_pushes || session.park_reason() != ParkReason::NotParked;
         if !is_exempt && u128::from(idle_ms) > timeout.as_millis() {
             session.kill();

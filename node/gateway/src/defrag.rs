@@ -41,7 +41,11 @@ pub(crate) async fn run(gateway: Rc<Gateway>) {
         stuck_bytes = unused.min(stuck_bytes);
         if unused - stuck_bytes > tolerated && run_pass(&gateway).await {
             stuck_bytes = unused_and_tolerated(&gateway).0;
-            tracing::info!(unused_bytes_before = unused, unused_bytes_after = stuck_bytes, "active defragmentation finished");
+            tracing::info!(
+                unused_bytes_before = unused,
+                unused_bytes_after = stuck_bytes,
+                "active defragmentation finished"
+            );
         }
     }
 }

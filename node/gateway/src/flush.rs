@@ -14,10 +14,10 @@ use quoris_config::ClientClass;
 use tokio::task::yield_now;
 use tokio::time::Instant;
 
-use crate::gateway::Gateway;
-use crate::group_commit::{GroupCommit, BatchLoad, Decision};
-use crate::session::{CloseState, Session};
 use crate::batch::LARGE_BATCH_BYTES;
+use crate::gateway::Gateway;
+use crate::group_commit::{BatchLoad, Decision, GroupCommit};
+use crate::session::{CloseState, Session};
 
 /// The sessions with pending output, and the flusher task's waker.
 #[derive(Default)]

@@ -13,12 +13,12 @@ use quoris_resp::Limits;
 use quoris_shard::{Frontend, MemoryLimit, ShardOptions};
 
 use crate::apply::run;
+use crate::batch::ClientRange;
 use crate::flush;
 use crate::gateway::Gateway;
+use crate::parking::Pause;
 use crate::session::{CloseState, ParkReason};
 use crate::tracking::Writers;
-use crate::batch::ClientRange;
-use crate::parking::Pause;
 
 impl Frontend for Gateway {
     fn options(&self) -> ShardOptions {
@@ -129,7 +129,8 @@ impl Gateway {
     /// Returns the transient memory that eviction cannot free: cached log entries, client buffers
     /// and snapshot copy-on-write data.
     pub(crate) fn transient_bytes(&self) -> usize {
-        let pre_image_bytes = self.shard.engine.try_borrow().map_or(0, |engine| engine.pre_image_bytes());
+        let pre_image_bytes =
+            self.shard.engine.try_borrow().map_or(0, |engine| engine.pre_image_bytes());
         self.shard.log_memory_bytes() + self.sessions.bytes() + pre_image_bytes
     }
 }
@@ -142,7 +143,7 @@ pub(crate) fn reads_touch_keys(config: &Config) -> bool {
 
 /// Translates `maxmemory` and the related directives.
 fn memory_limit(config: &Config) -> Option<MemoryLimit> {
-    use EvictionOrder::{Ttl, Lru, Random, Lfu};
+    use EvictionOrder::{Lfu, Lru, Random, Ttl};
     let bytes = config.maxmemory();
     let (order, only_expiring) = match config.maxmemory_policy() {
         _ if bytes == 0 => return None,
@@ -158,7 +159,8 @@ fn memory_limit(config: &Config) -> Option<MemoryLimit> {
     // Redis keeps a pool of the best earlier candidates. Sampling more keys compensates for having
     // none.
     let drawn_for_each = 2 * config.maxmemory_samples();
-    let policy = EvictionPolicy { order, volatile_only: only_expiring, samples_per_victim: drawn_for_each };
+    let policy =
+        EvictionPolicy { order, volatile_only: only_expiring, samples_per_victim: drawn_for_each };
     Some(MemoryLimit { bytes, policy: Some(policy) })
 }
 

@@ -9,9 +9,9 @@ use quoris_resp::{Writer, encode_command};
 use quoris_shard::functions;
 use tokio::time::{Instant, sleep};
 
+use crate::batch::spans_of;
 use crate::gateway::Gateway;
 use crate::registry::{CommandEntry, Handler, NodeCx, Outcome};
-use crate::batch::spans_of;
 
 const SCRIPT_POLL_INTERVAL: Duration = Duration::from_millis(50);
 

@@ -8,12 +8,13 @@ use quoris_cluster::{Cluster, Identity};
 use quoris_config::{AppendFsync, Config};
 use quoris_consensus::{GroupHandle, Transport};
 use quoris_engine::{Interests, ReadParams};
+use quoris_env::event_log::EventLog;
+use quoris_env::{Clock, Entropy, Env, Exit, Stop};
 use quoris_resp::{Limits, Writer};
 use quoris_shard::Shard;
-use quoris_world::event_log::EventLog;
-use quoris_world::{Clock, Entropy, Exit, Stop, Env};
 use tokio::sync::watch;
 
+use crate::batch::{Batch, Pending};
 use crate::blocking::BlockedClients;
 use crate::commands;
 use crate::connection::{Listeners, Ports, Tls, Unauthenticated};
@@ -24,9 +25,10 @@ use crate::frontend::reads_touch_keys;
 use crate::migrate::{Dial, dial};
 use crate::notifications::Notifications;
 use crate::observe::Instruments;
+use crate::parking::ParkedClients;
+use crate::psync::PsyncState;
 use crate::pubsub::{Hub, Kind, Publisher, Relay};
 use crate::registry::{CommandEntry, Registry, Renamed};
-use crate::psync::PsyncState;
 use crate::routes::{Routes, SlotSet};
 use crate::scripts::Scripts;
 use crate::session::Session;
@@ -34,10 +36,8 @@ use crate::sessions::Sessions;
 use crate::stats::Stats;
 use crate::tracking::Tracking;
 use crate::transactions::Watches;
-use crate::batch::{Batch, Pending};
 use crate::upstream::Upstream;
 use crate::users::{AclConfigError, Users};
-use crate::parking::ParkedClients;
 
 /// Size of the read buffer that all connections share.
 pub(crate) const READ_BYTES: usize = 64 * 1024;
@@ -136,7 +136,10 @@ impl Gateway {
     ///
     /// # Errors
     /// Fails if the configuration has invalid ACL users or `rename-command` directives.
-    pub fn new<T: Transport>(parts: GatewayParts, env: &Env<T>) -> Result<Rc<Self>, AclConfigError> {
+    pub fn new<T: Transport>(
+        parts: GatewayParts,
+        env: &Env<T>,
+    ) -> Result<Rc<Self>, AclConfigError> {
         let GatewayParts { config, identity, shard, listeners: doors, ports, tls, stop } = parts;
         let mut registry = Registry::new(commands::FAMILIES);
         registry.renamed =
@@ -202,7 +205,13 @@ impl Gateway {
 
     /// Returns the context for a client's read, with a fresh random seed.
     #[inline]
-    pub(crate) fn read_at(&self, session: &Session, entry: &CommandEntry, db: u16, now_ms: u64) -> ReadParams {
+    pub(crate) fn read_at(
+        &self,
+        session: &Session,
+        entry: &CommandEntry,
+        db: u16,
+        now_ms: u64,
+    ) -> ReadParams {
         let seed = self.read_seed.get().wrapping_add(1);
         self.read_seed.set(seed);
         // `TOUCH` overrides `CLIENT NO-TOUCH`.

@@ -106,7 +106,11 @@ impl GroupCommit {
             return Decision::Propose;
         }
         if let Some(in_flight) = under_way {
-            return if joined + in_flight < LINGER_CLIENTS_MIN { Decision::Propose } else { Decision::Defer };
+            return if joined + in_flight < LINGER_CLIENTS_MIN {
+                Decision::Propose
+            } else {
+                Decision::Defer
+            };
         }
         let expected = self.expected.get();
         if expected < LINGER_CLIENTS_MIN || joined >= expected {
@@ -212,7 +216,8 @@ mod tests {
     fn lingering_ends_after_poll_limit_with_frozen_clock() {
         let fixture = Fixture::new();
         fixture.group_commit.on_applied(50, 0);
-        let polls = (0..=POLLS_MAX).take_while(|_| fixture.decide_idle(40) == Decision::Linger).count();
+        let polls =
+            (0..=POLLS_MAX).take_while(|_| fixture.decide_idle(40) == Decision::Linger).count();
         assert_eq!(polls, POLLS_MAX as usize);
     }
 

@@ -5,17 +5,19 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quoris_cluster::RoutingChange;
-use quoris_consensus::{PubSubHandler, Outcome, OutcomeCallback, RaftId};
+use quoris_consensus::{Outcome, OutcomeCallback, PubSubHandler, RaftId};
 use send_wrapper::SendWrapper;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
-use crate::connection::{Listener, enforce_authentication_timeout, close_listeners_on_drop};
-use crate::gateway::Gateway;
-use crate::pubsub::{self, NodeMessages};
 use crate::batch::Failure;
+use crate::connection::{Listener, close_listeners_on_drop, enforce_authentication_timeout};
+use crate::gateway::Gateway;
 use crate::parking::Pause;
-use crate::{blocking, claims, defrag, batch_failure, flush, samples, proposal_timeout, cron, upstream};
+use crate::pubsub::{self, NodeMessages};
+use crate::{
+    batch_failure, blocking, claims, cron, defrag, flush, proposal_timeout, samples, upstream,
+};
 
 /// How long a stopping node waits for commands in flight.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
@@ -69,7 +71,8 @@ impl Gateway {
     pub async fn drain(self: &Rc<Self>) {
         let begun = Instant::now();
         let (begun_ms, end) = (self.shard.unix_ms(begun), begun + DRAIN_TIMEOUT);
-        let grace = if self.expects_requests(begun_ms) { REDIRECT_GRACE_PERIOD } else { Duration::ZERO };
+        let grace =
+            if self.expects_requests(begun_ms) { REDIRECT_GRACE_PERIOD } else { Duration::ZERO };
         if self.successor().is_none() {
             self.pause(Pause::All(end));
         }

@@ -50,9 +50,10 @@ impl Gateway {
     /// without any.
     pub fn may_read_metrics(&self, peer: IpAddr, credentials: Option<(&str, &str)>) -> bool {
         let user = match credentials {
-            Some((name, password)) => {
-                self.users.get(name.as_bytes()).filter(|user| user.accepts_password(password.as_bytes()))
-            }
+            Some((name, password)) => self
+                .users
+                .get(name.as_bytes())
+                .filter(|user| user.accepts_password(password.as_bytes())),
             None => Some(self.users.default()).filter(|user| user.is_passwordless()),
         };
         user.is_some_and(|user| self.may_run_info(&user)) && !self.protected_mode_denies(peer)

@@ -110,7 +110,10 @@ impl Gateway {
             ParkReason::Paused => self.parked.paused.borrow_mut().push(waiting),
             ParkReason::InFlight => self.parked.in_flight.borrow_mut().push(waiting),
             ParkReason::Script => self.parked.script.borrow_mut().push(waiting),
-            ParkReason::NotParked | ParkReason::Batch | ParkReason::AsyncCommand | ParkReason::Blocked => {}
+            ParkReason::NotParked
+            | ParkReason::Batch
+            | ParkReason::AsyncCommand
+            | ParkReason::Blocked => {}
         }
     }
 
@@ -183,7 +186,8 @@ async fn renew_lease(gateway: Rc<Gateway>) {
             return;
         }
         let group = gateway.shard.group();
-        let renewed = matches!(timeout(LEASE_RENEWAL_TIMEOUT, group.renew_lease()).await, Ok(Ok(())));
+        let renewed =
+            matches!(timeout(LEASE_RENEWAL_TIMEOUT, group.renew_lease()).await, Ok(Ok(())));
         for session in waiting {
             if session.park_reason() != ParkReason::Lease {
                 continue;
@@ -208,7 +212,8 @@ async fn commit_time(gateway: Rc<Gateway>) {
         }
         let limit = gateway.cluster().timing().leaderless_timeout();
         let is_committed = timeout(limit, gateway.shard.commit_time()).await == Ok(true);
-        for session in waiting.iter().filter(|session| session.park_reason() == ParkReason::Expiry) {
+        for session in waiting.iter().filter(|session| session.park_reason() == ParkReason::Expiry)
+        {
             if is_committed {
                 // The commit has also confirmed leadership.
                 session.read_index_confirmed.set(true);

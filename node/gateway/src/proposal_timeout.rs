@@ -12,9 +12,9 @@ use std::time::Duration;
 
 use tokio::time::{sleep, timeout};
 
+use crate::batch::Failure;
 use crate::batch_failure;
 use crate::gateway::Gateway;
-use crate::batch::Failure;
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -22,7 +22,8 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 pub(crate) async fn run(gateway: Rc<Gateway>) {
     // `proposed` holds the newest tag at each of the recent checks, oldest first.
     let limit = gateway.cluster().timing().leaderless_timeout();
-    let mut proposed = VecDeque::from(vec![0; (limit.as_millis() / CHECK_INTERVAL.as_millis()) as usize]);
+    let mut proposed =
+        VecDeque::from(vec![0; (limit.as_millis() / CHECK_INTERVAL.as_millis()) as usize]);
     loop {
         sleep(CHECK_INTERVAL).await;
         proposed.push_back(gateway.pending.borrow().newest());

@@ -2,7 +2,7 @@
 
 use std::rc::Rc;
 
-use quoris_world::event_log::{Query, SAMPLE_PERIOD as PERIOD, Sample, QueryKind};
+use quoris_env::event_log::{Query, QueryKind, SAMPLE_PERIOD as PERIOD, Sample};
 use tokio::time::{MissedTickBehavior, interval};
 
 use crate::gateway::Gateway;

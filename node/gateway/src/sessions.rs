@@ -37,7 +37,8 @@ impl Sessions {
     pub(crate) fn set_memory_usage(&self, session: &Session, bytes: usize) {
         self.bytes.set(self.bytes.get() - session.memory_bytes.replace(bytes) + bytes);
         let kept = if session.no_evict.get() { bytes } else { 0 };
-        self.no_evict_bytes.set(self.no_evict_bytes.get() - session.no_evict_bytes.replace(kept) + kept);
+        self.no_evict_bytes
+            .set(self.no_evict_bytes.get() - session.no_evict_bytes.replace(kept) + kept);
     }
 
     /// Returns the total memory usage of all clients.

@@ -4,7 +4,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use quoris_cluster::{ClusterOptions, LocalAddress};
 use quoris_config::{self as config, AppendFsync, BusEncryption, Config};
-use quoris_consensus::{ArchiveOptions, Durability, Encryption, CompactionLimits, Timing};
+use quoris_consensus::{ArchiveOptions, CompactionLimits, Durability, Encryption, Timing};
 use quoris_topology::EndpointType;
 
 use crate::connection::Ports;
@@ -25,7 +25,10 @@ pub fn timing_of(config: &Config) -> Timing {
 
 /// `snapshot-log-bytes` and `repl-backlog-size`.
 pub fn log_sizes_of(config: &Config) -> CompactionLimits {
-    CompactionLimits { snapshot_after: config.snapshot_log_bytes(), retained: config.repl_backlog_size() }
+    CompactionLimits {
+        snapshot_after: config.snapshot_log_bytes(),
+        retained: config.repl_backlog_size(),
+    }
 }
 
 /// `archive-dir` and the related directives.
@@ -71,7 +74,11 @@ pub fn bus_port_of(config: &Config, ports: Ports) -> u16 {
     const OFFSET: u16 = 10_000;
     let (configured, port) = (config.bus_port(), ports.main());
     let is_default = configured == config.main_port().wrapping_add(OFFSET);
-    if is_default { port.checked_add(OFFSET).unwrap_or(port.wrapping_sub(OFFSET)) } else { configured }
+    if is_default {
+        port.checked_add(OFFSET).unwrap_or(port.wrapping_sub(OFFSET))
+    } else {
+        configured
+    }
 }
 
 fn announced_bus_port(config: &Config, ports: Ports) -> u16 {

@@ -55,9 +55,7 @@ fn match_item(pattern: &[u8], byte: u8, case: Case) -> Option<&[u8]> {
         [] => return None,
         [b'?', tail @ ..] => (true, tail),
         [b'[', class @ ..] => in_class(class, byte, case),
-        [b'\\', literal, tail @ ..] | [literal, tail @ ..] => {
-            (same(*literal, byte, case), tail)
-        }
+        [b'\\', literal, tail @ ..] | [literal, tail @ ..] => (same(*literal, byte, case), tail),
     };
     fits.then_some(tail)
 }

@@ -211,7 +211,9 @@ impl<'a> Frame<'a> {
         let (line, after) = (&rest[..end], end + 3);
         let frame = match kind {
             b'$' | b'!' | b'=' => {
-                let Some(length) = count(kind, line)? else { return Ok(Some((Frame::Null, after))) };
+                let Some(length) = count(kind, line)? else {
+                    return Ok(Some((Frame::Null, after)));
+                };
                 let body = &buffer[after..];
                 let length = usize::try_from(length).map_err(|_| malformed(kind))?;
                 if body.len() < length.saturating_add(2) {

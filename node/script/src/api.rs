@@ -17,7 +17,10 @@ use crate::{number, values};
 pub(crate) struct HostReturn(bool, Value);
 
 impl HostReturn {
-    pub(crate) fn new(lua: &Lua, outcome: core::result::Result<Value, String>) -> Result<HostReturn> {
+    pub(crate) fn new(
+        lua: &Lua,
+        outcome: core::result::Result<Value, String>,
+    ) -> Result<HostReturn> {
         Ok(match outcome {
             Ok(value) => HostReturn(true, value),
             Err(message) => HostReturn(false, Value::String(lua.create_string(message)?)),

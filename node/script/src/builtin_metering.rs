@@ -39,7 +39,12 @@ enum CostModel {
 
 /// Wraps `native`, a C function without upvalues, so that it charges `meter` according to the named
 /// cost model.
-pub(crate) fn wrap_metered(lua: &Lua, meter: &Rc<Meter>, native: Function, cost_model: &str) -> Result<Function> {
+pub(crate) fn wrap_metered(
+    lua: &Lua,
+    meter: &Rc<Meter>,
+    native: Function,
+    cost_model: &str,
+) -> Result<Function> {
     let cost_model = match cost_model {
         "results" => CostModel::Results,
         "texts" => CostModel::Strings,

@@ -107,7 +107,10 @@ impl<T> Fiber<T> {
     ///
     /// # Errors
     /// Fails if the stack cannot be allocated.
-    pub fn start(control: &Rc<FiberControl>, work: impl FnOnce() -> T + 'static) -> std::io::Result<Self> {
+    pub fn start(
+        control: &Rc<FiberControl>,
+        work: impl FnOnce() -> T + 'static,
+    ) -> std::io::Result<Self> {
         let cached_stack = control.stack.borrow_mut().take();
         let stack = cached_stack.map_or_else(|| DefaultStack::new(STACK_BYTES), Ok)?;
         let shared = Rc::clone(control);

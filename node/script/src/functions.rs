@@ -20,21 +20,26 @@ pub(crate) fn registered(
         Outcome::Returned(Value::Table(list)) if description_bytes(list) > memory_limit => {
             Err(TOO_LARGE.into())
         }
-        Outcome::Returned(Value::Table(list)) => parse_functions(list).map_err(|error| error.to_string()),
+        Outcome::Returned(Value::Table(list)) => {
+            parse_functions(list).map_err(|error| error.to_string())
+        }
         Outcome::Failed(Value::Table(error)) => Err(match string_field(error, "err") {
             Ok(Some(text)) => text.to_string_lossy(),
             _ => UNKNOWN.into(),
         }),
         Outcome::Aborted(AbortReason::Steps) => Err(LOAD_TIMEOUT.into()),
         Outcome::Aborted(_) => Err(TOO_LARGE.into()),
-        Outcome::Returned(_) | Outcome::ReturnedString(_) | Outcome::Failed(_) => Err(UNKNOWN.into()),
+        Outcome::Returned(_) | Outcome::ReturnedString(_) | Outcome::Failed(_) => {
+            Err(UNKNOWN.into())
+        }
     }
 }
 
 /// Total length of the descriptions. Functions can share one string in Lua, but each gets a copy.
 fn description_bytes(list: &Table) -> usize {
     let functions = list.sequence_values::<Table>().flatten();
-    let descriptions = functions.filter_map(|function| string_field(&function, "description").ok()?);
+    let descriptions =
+        functions.filter_map(|function| string_field(&function, "description").ok()?);
     descriptions.map(|text| text.as_bytes().len()).sum()
 }
 

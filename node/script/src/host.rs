@@ -18,17 +18,17 @@ use std::rc::Rc;
 
 use mlua::{Table, Value};
 use quoris_engine::scripting::{
-    ScriptContext, MEMORY_LIMIT_MAX, Parameters, ScriptKind, RegisteredFunction, Script, ScriptHost,
+    MEMORY_LIMIT_MAX, Parameters, RegisteredFunction, Script, ScriptContext, ScriptHost, ScriptKind,
 };
 use quoris_engine::{CommandError, error::Result};
 use quoris_resp::Writer;
 
-use crate::functions;
-use crate::interpreter::{Interpreter, Outcome, InterpreterConfig};
-use crate::meter::AbortReason;
 use crate::fiber::FiberControl;
-use crate::recorder::{ReplyLog, Recorder};
-use crate::replies::{self, ReplyEncoder, ReplyConversionError};
+use crate::functions;
+use crate::interpreter::{Interpreter, InterpreterConfig, Outcome};
+use crate::meter::AbortReason;
+use crate::recorder::{Recorder, ReplyLog};
+use crate::replies::{self, ReplyConversionError, ReplyEncoder};
 
 const TOO_DEEP: CommandError = CommandError::fixed("ERR reached lua stack limit");
 const UNKNOWN: &str = "ERR unknown error";
@@ -62,7 +62,12 @@ impl LuaHost {
     }
 
     fn with_config(config: InterpreterConfig) -> Self {
-        LuaHost { shared: None, config, reply_log: ReplyLog::default(), memory_limit: MEMORY_LIMIT_MAX }
+        LuaHost {
+            shared: None,
+            config,
+            reply_log: ReplyLog::default(),
+            memory_limit: MEMORY_LIMIT_MAX,
+        }
     }
 
     /// Overrides the step budget of scripts. All replicas of a shard must use the same value.
@@ -80,7 +85,11 @@ impl LuaHost {
     }
 }
 
-fn new_interpreter(is_dedicated: bool, config: &InterpreterConfig, memory_limit: usize) -> Interpreter {
+fn new_interpreter(
+    is_dedicated: bool,
+    config: &InterpreterConfig,
+    memory_limit: usize,
+) -> Interpreter {
     let interpreter = Interpreter::new(is_dedicated, config.clone())
         .expect("the prelude loads while no memory limit is set");
     interpreter.meter.memory_limit.set(memory_limit);
@@ -187,7 +196,9 @@ fn write_outcome(
             let mut encoder = ReplyEncoder { reply, protocol, meter, mark, context };
             encoder.write(value, 0).map_err(|unsayable| match unsayable {
                 ReplyConversionError::TooDeep => TOO_DEEP,
-                ReplyConversionError::Aborted => aborted_error(interpreter, script, meter.abort_reason()),
+                ReplyConversionError::Aborted => {
+                    aborted_error(interpreter, script, meter.abort_reason())
+                }
                 ReplyConversionError::Lua(error) => CommandError::text(format!("ERR {error}")),
             })
         }
@@ -197,7 +208,9 @@ fn write_outcome(
             Err(failure)
         }
         Outcome::Failed(_) => Err(CommandError::fixed(UNKNOWN)),
-        Outcome::Aborted(abort_reason) => Err(aborted_error(interpreter, script, Some(*abort_reason))),
+        Outcome::Aborted(abort_reason) => {
+            Err(aborted_error(interpreter, script, Some(*abort_reason)))
+        }
     }
 }
 
@@ -218,7 +231,11 @@ fn script_error(script: &Script, error: &Table) -> CommandError {
     }
 }
 
-fn aborted_error(interpreter: &Interpreter, script: &Script, abort_reason: Option<AbortReason>) -> CommandError {
+fn aborted_error(
+    interpreter: &Interpreter,
+    script: &Script,
+    abort_reason: Option<AbortReason>,
+) -> CommandError {
     let reason = match abort_reason {
         Some(AbortReason::Killed) => return killed_error(script, interpreter.meter.killed_at()),
         Some(AbortReason::Steps) | None => {
@@ -230,7 +247,8 @@ fn aborted_error(interpreter: &Interpreter, script: &Script, abort_reason: Optio
 }
 
 fn killed_error(script: &Script, location: Option<(String, usize)>) -> CommandError {
-    let location = location.map(|(source, line)| format!(", on {source}:{line}.")).unwrap_or_default();
+    let location =
+        location.map(|(source, line)| format!(", on {source}:{line}.")).unwrap_or_default();
     let command = if script.kind == ScriptKind::Eval { "SCRIPT" } else { "FUNCTION" };
     let title = script.title();
     CommandError::text(format!(

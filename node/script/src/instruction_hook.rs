@@ -6,9 +6,9 @@ use std::rc::Rc;
 
 use mlua::{Error, HookTriggers, Lua, Result, VmState};
 
-use crate::interpreter::script_location;
-use crate::meter::{Meter, HOOK_PERIOD};
 use crate::fiber::FiberControl;
+use crate::interpreter::script_location;
+use crate::meter::{HOOK_PERIOD, Meter};
 
 /// How many bytes a script may allocate in total before allocations are charged as steps. A script
 /// that gets this far runs in a dedicated interpreter on every replica, whatever the shared one

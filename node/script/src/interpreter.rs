@@ -6,17 +6,17 @@ use std::rc::Rc;
 
 use mlua::chunk::ChunkMode;
 use mlua::{Function, Lua, LuaOptions, LuaString, Result, StdLib, Table, Value};
-use quoris_engine::scripting::{Parameters, ScriptKind, Script, ScriptFlags, Sha};
+use quoris_engine::scripting::{Parameters, Script, ScriptFlags, ScriptKind, Sha};
 
-use crate::bytecode::sets_globals;
-use crate::invoke::{RegistryRef, Invocation, Invoker, InvokeResult};
-use crate::redis_call::CommandBridge;
-use crate::guard::guard;
-use crate::meter::{AbortReason, Meter, HOOK_PERIOD, STEPS_MAX};
-use crate::fiber::FiberControl;
-use crate::recorder::Recorder;
 use crate::builtin_metering::wrap_metered;
+use crate::bytecode::sets_globals;
+use crate::fiber::FiberControl;
+use crate::guard::guard;
 use crate::instruction_hook::InstructionHook;
+use crate::invoke::{Invocation, InvokeResult, Invoker, RegistryRef};
+use crate::meter::{AbortReason, HOOK_PERIOD, Meter, STEPS_MAX};
+use crate::recorder::Recorder;
+use crate::redis_call::CommandBridge;
 use crate::{api, libraries, math, strings};
 
 const PRELUDE: &str = include_str!("prelude.lua");
@@ -146,7 +146,11 @@ impl Interpreter {
     ) -> Result<Outcome> {
         let program = self.compile(script)?;
         let (writes, seed) = (recorder.context().writes(), recorder.context().seed());
-        let control = self.config.fiber_control.as_ref().filter(|control| !writes && control.has_active_fiber());
+        let control = self
+            .config
+            .fiber_control
+            .as_ref()
+            .filter(|control| !writes && control.has_active_fiber());
         let shard_budget = || i64::try_from(recorder.context().steps_max()).unwrap_or(i64::MAX);
         let budget_override = if control.is_some() { Some(i64::MAX) } else { self.config.budget };
         let budget = budget_override.unwrap_or_else(shard_budget);
@@ -223,7 +227,10 @@ impl Interpreter {
 fn host_table(lua: &Lua, meter: &Rc<Meter>) -> Result<Table> {
     let host = lua.create_table()?;
     let abort_meter = meter.clone();
-    host.raw_set("ended", lua.create_function(move |_, ()| Ok(abort_meter.abort_reason().is_some()))?)?;
+    host.raw_set(
+        "ended",
+        lua.create_function(move |_, ()| Ok(abort_meter.abort_reason().is_some()))?,
+    )?;
     let charge_meter = meter.clone();
     host.raw_set(
         "charge",
@@ -258,8 +265,9 @@ fn host_table(lua: &Lua, meter: &Rc<Meter>) -> Result<Table> {
     host.raw_set("period", HOOK_PERIOD)?;
     host.raw_set("null", Value::NULL)?;
     let builtin_meter = meter.clone();
-    let wrap_builtin =
-        move |lua: &Lua, (native, rate): (Function, String)| wrap_metered(lua, &builtin_meter, native, &rate);
+    let wrap_builtin = move |lua: &Lua, (native, rate): (Function, String)| {
+        wrap_metered(lua, &builtin_meter, native, &rate)
+    };
     host.raw_set("toll", lua.create_function(wrap_builtin)?)?;
     host.raw_set("string", strings::functions(lua, meter)?)?;
     host.raw_set("patterns", strings::primitives(lua, meter)?)?;

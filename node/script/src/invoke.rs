@@ -23,8 +23,8 @@ use mlua::ffi::{self, lua_State};
 use mlua::{Function, Lua, Result, Table, Value};
 use quoris_engine::scripting::Parameters;
 
-use crate::redis_call::{RunContext, push_string_array, set_memory_limit};
 use crate::meter::HOOK_PERIOD;
+use crate::redis_call::{RunContext, push_string_array, set_memory_limit};
 use crate::values::push_string;
 
 /// A returned string up to this size is copied out of Lua instead of being wrapped in an `mlua`
@@ -118,9 +118,19 @@ impl Invoker {
                 ffi::lua_settop(state, 0);
             })?;
         }
-        let [result_slot, trap, prepare, begin, globals, keys, values] = references.map(RegistryRef);
+        let [result_slot, trap, prepare, begin, globals, keys, values] =
+            references.map(RegistryRef);
         let (names, writes) = ([keys, values], Cell::new(None));
-        Ok(Invoker { state, trampoline: begin, error_handler: trap, prepare, globals, arg_table_names: names, result_slot, prepared_for_writes: writes })
+        Ok(Invoker {
+            state,
+            trampoline: begin,
+            error_handler: trap,
+            prepare,
+            globals,
+            arg_table_names: names,
+            result_slot,
+            prepared_for_writes: writes,
+        })
     }
 
     /// Stores `function` in the registry. With `bypass_proxy`, its environment becomes the real
@@ -172,7 +182,8 @@ impl Invoker {
         context: *mut RunContext<'static, 'static>,
         allowed_bytes: usize,
     ) -> Result<InvokeResult> {
-        let needs_prepare = self.prepared_for_writes.replace(Some(invocation.writes)) != Some(invocation.writes);
+        let needs_prepare =
+            self.prepared_for_writes.replace(Some(invocation.writes)) != Some(invocation.writes);
         let mut args = TrampolineArgs { invocation, context, allowed_bytes, needs_prepare };
         let state = self.state;
         // SAFETY: the Lua state lives as long as `self`. No Lua code is running, so the stack is
@@ -201,7 +212,10 @@ impl Invoker {
         unsafe {
             let top = ffi::lua_gettop(self.state);
             self.push(self.prepare);
-            ffi::lua_pushboolean(self.state, c_int::from(self.prepared_for_writes.get() == Some(true)));
+            ffi::lua_pushboolean(
+                self.state,
+                c_int::from(self.prepared_for_writes.get() == Some(true)),
+            );
             ffi::lua_pcall(self.state, 1, 0, 0);
             ffi::lua_settop(self.state, top);
         }

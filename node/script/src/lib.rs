@@ -23,25 +23,25 @@
 
 mod api;
 mod buffer;
+mod builtin_metering;
 mod bytecode;
-mod invoke;
+mod fiber;
 mod functions;
-mod redis_call;
 mod guard;
 mod host;
-mod libraries;
+mod instruction_hook;
 mod interpreter;
+mod invoke;
+mod libraries;
 mod math;
 mod meter;
 mod number;
 mod patterns;
-mod fiber;
 mod recorder;
+mod redis_call;
 mod replies;
 mod strings;
-mod builtin_metering;
 mod values;
-mod instruction_hook;
 
-pub use host::LuaHost;
 pub use fiber::{Fiber, FiberControl};
+pub use host::LuaHost;

@@ -144,7 +144,9 @@ impl<'a> Matcher<'a> {
             self.step()?;
             match self.at(p) {
                 0 => return Ok(Some(s)),
-                b'(' if self.at(p + 1) == b')' => return self.open_capture(s, p + 2, CaptureState::Position),
+                b'(' if self.at(p + 1) == b')' => {
+                    return self.open_capture(s, p + 2, CaptureState::Position);
+                }
                 b'(' => return self.open_capture(s, p + 1, CaptureState::Open),
                 b')' => return self.close_capture(s, p + 1),
                 b'$' if self.at(p + 1) == 0 => {
@@ -161,7 +163,9 @@ impl<'a> Matcher<'a> {
                     continue;
                 }
                 b'%' if self.at(p + 1).is_ascii_digit() => {
-                    let Some(end) = self.back_reference(s, self.at(p + 1))? else { return Ok(None) };
+                    let Some(end) = self.back_reference(s, self.at(p + 1))? else {
+                        return Ok(None);
+                    };
                     (s, p) = (end, p + 2);
                     continue;
                 }
@@ -180,7 +184,9 @@ impl<'a> Matcher<'a> {
                 b'*' => return self.match_greedy(s, p, end),
                 b'+' if self.matches_single(s, p, end)? => return self.match_greedy(s + 1, p, end),
                 b'-' => return self.match_lazy(s, p, end),
-                _ if self.at(end) != b'+' && self.matches_single(s, p, end)? => (s, p) = (s + 1, end),
+                _ if self.at(end) != b'+' && self.matches_single(s, p, end)? => {
+                    (s, p) = (s + 1, end)
+                }
                 _ => return Ok(None),
             }
         }
@@ -277,7 +283,12 @@ impl<'a> Matcher<'a> {
         }
     }
 
-    fn open_capture(&mut self, s: usize, p: usize, state: CaptureState) -> MatchResult<Option<usize>> {
+    fn open_capture(
+        &mut self,
+        s: usize,
+        p: usize,
+        state: CaptureState,
+    ) -> MatchResult<Option<usize>> {
         if self.level >= CAPTURES_MAX {
             return Err("too many captures");
         }

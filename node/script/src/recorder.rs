@@ -45,7 +45,11 @@ pub(crate) struct Recorder<'c> {
 
 impl<'c> Recorder<'c> {
     /// Creates a recorder for a script's first run. `log` must be empty.
-    pub(crate) fn new(context: &'c mut dyn ScriptContext, log: &'c mut ReplyLog, limit: usize) -> Self {
+    pub(crate) fn new(
+        context: &'c mut dyn ScriptContext,
+        log: &'c mut ReplyLog,
+        limit: usize,
+    ) -> Self {
         Recorder { context, log, consumed: 0, is_rerun: false, request_bytes: 0, limit }
     }
 

@@ -22,8 +22,8 @@ use mlua::{Function, Lua, Result, Table};
 use quoris_engine::Args;
 use quoris_resp::{Span, format_double};
 
-use crate::invoke::{Invocation, Invoker, InvokeResult};
-use crate::meter::{BYTES_PER_STEP, CALL_STEPS, AbortReason, Meter};
+use crate::invoke::{Invocation, InvokeResult, Invoker};
+use crate::meter::{AbortReason, BYTES_PER_STEP, CALL_STEPS, Meter};
 use crate::number;
 use crate::recorder::Recorder;
 use crate::values::{push_error, push_reply, push_string};
@@ -108,7 +108,8 @@ impl CommandBridge {
         recorder: &mut Recorder<'_>,
     ) -> Result<InvokeResult> {
         let args = self.arg_buffer.take();
-        let mut context = RunContext { lua, meter, recorder, memory_limit: 0, arg_buffer: args, panic: None };
+        let mut context =
+            RunContext { lua, meter, recorder, memory_limit: 0, arg_buffer: args, panic: None };
         let context = ptr::from_mut(&mut context);
         self.context.set(context.cast());
         let result = invoker.run(lua, invocation, context.cast(), allowed_bytes);
@@ -204,7 +205,11 @@ unsafe extern "C-unwind" fn dispatch(state: *mut lua_State) -> c_int {
 ///
 /// # Safety
 /// The state must be valid, and its stack must hold only the arguments of the call.
-unsafe fn read_args_and_execute(state: *mut lua_State, context: &mut RunContext<'_, '_>, kind: isize) -> CallOutcome {
+unsafe fn read_args_and_execute(
+    state: *mut lua_State,
+    context: &mut RunContext<'_, '_>,
+    kind: isize,
+) -> CallOutcome {
     let (bytes, spans) = &mut context.arg_buffer;
     bytes.clear();
     spans.clear();

@@ -51,7 +51,9 @@ impl ReplyEncoder<'_, '_> {
             Value::String(text) => self.reply.bulk(&text.as_bytes()),
             Value::Integer(number) => self.reply.integer(*number),
             Value::Number(number) => self.reply.integer(truncated(*number)),
-            Value::Boolean(boolean) if self.protocol == Protocol::Resp3 => self.reply.boolean(*boolean),
+            Value::Boolean(boolean) if self.protocol == Protocol::Resp3 => {
+                self.reply.boolean(*boolean)
+            }
             Value::Boolean(true) => self.reply.integer(1),
             Value::Table(_) if depth == DEPTH_MAX => return Err(ReplyConversionError::TooDeep),
             Value::Table(table) => self.table(table, depth)?,

@@ -10,7 +10,7 @@ use mlua::{Lua, LuaString, MultiValue, Result, Table, Value};
 
 use crate::api::{integer, text};
 use crate::buffer::Buffer;
-use crate::libraries::{NativeResult, NativeFn, library};
+use crate::libraries::{NativeFn, NativeResult, library};
 use crate::meter::Meter;
 use crate::patterns::{Capture, Matcher};
 
@@ -21,7 +21,8 @@ const FUNCTIONS: &[(&str, NativeFn)] = &[
 ];
 
 /// The primitives from which the prelude builds `gmatch` and `gsub`.
-const PRIMITIVES: &[(&str, NativeFn)] = &[("both", subject_and_pattern), ("scan", scan), ("replace", replace)];
+const PRIMITIVES: &[(&str, NativeFn)] =
+    &[("both", subject_and_pattern), ("scan", scan), ("replace", replace)];
 
 /// A pattern without any of these characters is searched for literally.
 const SPECIAL: &[u8] = b"^$*+?.([%-";

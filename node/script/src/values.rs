@@ -75,7 +75,9 @@ unsafe fn push(state: *mut lua_State, rest: &mut &[u8]) {
             b'#' => ffi::lua_pushboolean(state, c_int::from(line == b"t")),
             b',' => push_wrapped(state, c"double", || ffi::lua_pushnumber(state, double(line))),
             b'(' => push_wrapped(state, c"big_number", || push_string(state, line)),
-            b'=' => push_wrapped(state, c"verbatim_string", || push_verbatim(state, bulk(line, rest))),
+            b'=' => {
+                push_wrapped(state, c"verbatim_string", || push_verbatim(state, bulk(line, rest)))
+            }
             b'%' => push_wrapped(state, c"map", || push_map(state, integer(line) as c_int, rest)),
             b'~' => push_wrapped(state, c"set", || push_set(state, integer(line) as c_int, rest)),
             b'|' => {

@@ -52,7 +52,11 @@ fn adjusted_layout(layout: Layout) -> Layout {
 /// Returns the size to request for a block of `size` bytes with the alignment of `layout`.
 #[inline]
 fn adjusted_size(layout: Layout, size: usize) -> usize {
-    if layout.align() == ALIGN_BY_ROUNDING { size.next_multiple_of(ALIGN_BY_ROUNDING) } else { size }
+    if layout.align() == ALIGN_BY_ROUNDING {
+        size.next_multiple_of(ALIGN_BY_ROUNDING)
+    } else {
+        size
+    }
 }
 
 // SAFETY: every call is forwarded to jemalloc, either unchanged or with a rounded-up size that

@@ -45,8 +45,7 @@ pub fn parse(
         Some((first, rest)) if !first.starts_with('-') => (Some(Path::new(first)), rest),
         _ => (None, arguments),
     };
-    let flags =
-        [flags_from_env(variables)?, flags(rest.iter().map(String::as_str))?].concat();
+    let flags = [flags_from_env(variables)?, flags(rest.iter().map(String::as_str))?].concat();
     Config::load(file, &flags).map(|config| Invocation::Run(Box::new(config)))
 }
 

@@ -36,23 +36,14 @@ pub enum StartError {
     Formation(#[from] FormationError),
     /// The cluster bus secret is unreadable or malformed.
     #[error("cluster-secret-file {path}: {problem}", path = path.display())]
-    Secret {
-        path: PathBuf,
-        problem: String,
-    },
+    Secret { path: PathBuf, problem: String },
     /// The cluster bus listener could not be bound.
     #[error("cluster-port {}: cannot listen at {address}: {source}; choose another with --cluster-port", address.port())]
-    Bus {
-        address: SocketAddr,
-        source: io::Error,
-    },
+    Bus { address: SocketAddr, source: io::Error },
     /// The RDB or AOF file in a new node's data directory could not be imported.
     #[error("{path}: import failed: {problem}; regenerate the file without the offending data, or \
      move it away to start empty", path = path.display())]
-    Import {
-        path: PathBuf,
-        problem: String,
-    },
+    Import { path: PathBuf, problem: String },
     /// The topology group failed to start.
     #[error("{dir}: cannot start the topology group: {source}", dir = dir.display())]
     Topology {

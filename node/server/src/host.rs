@@ -22,13 +22,13 @@ use anyhow::Context as _;
 use quoris_admin::{NodeRegistry, telemetry};
 use quoris_config::Config;
 use quoris_consensus::{Offload, Tcp, sync_on_threads};
+use quoris_env::event_log::EventLogWriter;
+use quoris_env::{Clock, Entropy as _, Env, Exit};
 use quoris_gateway::Ports;
 use quoris_gateway::process::Process;
 use quoris_gateway::settings::addresses_of;
 use quoris_shard::ENGINE_VERSION;
 use quoris_storage::{Compaction, DataDir, Disk, RealDisk, open_meta};
-use quoris_world::event_log::EventLogWriter;
-use quoris_world::{Clock, Entropy as _, Exit, Env};
 
 use self::nodes::Supervisor;
 use crate::descriptors::DescriptorBudget;
@@ -45,8 +45,9 @@ pub fn run(mut config: Config, logging: &Logging) -> anyhow::Result<Exit> {
     let descriptors = DescriptorBudget::reserve(&config)?;
     descriptors.limit_maxclients(&mut config);
     let configs = config.into_node_configs()?;
-    let registry =
-        NodeRegistry::new(configs.iter().map(|config| Ports::of(config).main()).filter(|port| *port > 0));
+    let registry = NodeRegistry::new(
+        configs.iter().map(|config| Ports::of(config).main()).filter(|port| *port > 0),
+    );
     if configs[0].admin_port() > 0 {
         start_admin_server(&configs[0], &registry, descriptors.admin)?;
     }
@@ -82,7 +83,11 @@ fn start_otlp_exporter(
 }
 
 /// Starts the admin HTTP server (dashboard, metrics and health checks).
-fn start_admin_server(config: &Config, registry: &NodeRegistry, descriptors: usize) -> anyhow::Result<()> {
+fn start_admin_server(
+    config: &Config,
+    registry: &NodeRegistry,
+    descriptors: usize,
+) -> anyhow::Result<()> {
     let port = config.admin_port();
     let addresses = addresses_of(config).map_err(StartError::Bind)?;
     let bound =
@@ -125,7 +130,8 @@ fn run_node<S: Future<Output = ()> + 'static>(
             tracing::info!(id = gateway.identity.node, addresses = ?node.addresses(), "ready");
             let port = gateway.ports.get().main();
             let registration = registry.register(port, gateway.identity.node.clone());
-            let admin_task = tokio::task::spawn_local(registration.serve_queries(Rc::clone(&gateway)));
+            let admin_task =
+                tokio::task::spawn_local(registration.serve_queries(Rc::clone(&gateway)));
             on_ready();
             let (stop, to_stop) = (stop(), Rc::clone(&gateway));
             let stopping = tokio::task::spawn_local(async move {

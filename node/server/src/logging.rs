@@ -37,10 +37,7 @@ const NOISY_TARGETS: [&str; 3] =
 pub enum LoggingError {
     /// The log file cannot be opened.
     #[error("logfile: cannot open '{}': {source}", path.display())]
-    Open {
-        path: PathBuf,
-        source: io::Error,
-    },
+    Open { path: PathBuf, source: io::Error },
     /// A global subscriber is already installed.
     #[error("logging is already initialized")]
     AlreadyInitialized,
@@ -62,7 +59,8 @@ impl Logging {
     /// installed.
     pub fn start(config: &Config) -> Result<(Logging, WorkerGuard), LoggingError> {
         let (subscriber, logging, guard) = build(config)?;
-        tracing::subscriber::set_global_default(subscriber).map_err(|_| LoggingError::AlreadyInitialized)?;
+        tracing::subscriber::set_global_default(subscriber)
+            .map_err(|_| LoggingError::AlreadyInitialized)?;
         Ok((logging, guard))
     }
 

@@ -9,11 +9,11 @@ use std::sync::Arc;
 
 use anyhow::Context as _;
 use quoris_config::secrets;
+use quoris_env::Exit;
 use quoris_server::cli::{self, Invocation};
 use quoris_server::host;
 use quoris_server::logging::Logging;
 use quoris_storage::{RealDisk, contain_panics};
-use quoris_world::Exit;
 use rustix::fs::Mode;
 
 #[global_allocator]

@@ -11,27 +11,27 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use quoris_cluster::{
-    Addresses, Cluster, ClusterAdmin, ClusterOptions, Formation, Identity, BusListeners,
+    Addresses, BusListeners, Cluster, ClusterAdmin, ClusterOptions, Formation, Identity,
 };
 use quoris_config::Config;
 use quoris_consensus as consensus;
 use quoris_consensus::{
-    Admission, Bus, BusTls, GroupError, GroupHandle, GroupOptions, LogKind, Offload, Peers, StallWatchdog,
-    Registry, RngScope, Secret, Transport,
+    Admission, Bus, BusTls, GroupError, GroupHandle, GroupOptions, LogKind, Offload, Peers,
+    Registry, RngScope, Secret, StallWatchdog, Transport,
 };
 use quoris_engine::Seeds;
+use quoris_env::event_log::Event;
+use quoris_env::{Env, Exit, Stop};
 use quoris_gateway::settings::{
     addresses_of, archive_of, bus_port_of, cluster_options_of, durability_of, encryption_of,
     log_sizes_of, timing_of,
 };
-use quoris_gateway::{Listeners, Gateway, GatewayParts, Ports, Tls};
+use quoris_gateway::{Gateway, GatewayParts, Listeners, Ports, Tls};
 use quoris_shard::{
-    Loading, ImportError, PendingSettings, Reclaim, RedisFiles, Shard, ShardMigrationHandler, ShardMachine,
-    bytes_on_disk, empty_engine, import_rdb,
+    ImportError, Loading, PendingSettings, Reclaim, RedisFiles, Shard, ShardMachine,
+    ShardMigrationHandler, bytes_on_disk, empty_engine, import_rdb,
 };
 use quoris_storage::{Disk, LogOptions, LostWrites, read_file};
-use quoris_world::event_log::Event;
-use quoris_world::{Exit, Stop, Env};
 use tokio::task::JoinSet;
 
 use crate::error::StartError;
@@ -93,7 +93,15 @@ impl Node {
             event_log: Rc::clone(&env.event_log),
             stop: stop.clone(),
         });
-        let clients = GatewayParts { config, identity, shard: Rc::clone(&shard), listeners, ports, tls, stop };
+        let clients = GatewayParts {
+            config,
+            identity,
+            shard: Rc::clone(&shard),
+            listeners,
+            ports,
+            tls,
+            stop,
+        };
         let gateway = Gateway::new(clients, env)?;
         if !cluster.is_single_node() {
             shard.sync_settings();
@@ -174,7 +182,9 @@ impl Node {
             self.gateway.finish_archive().await;
             // The node stops even if the leadership transfer fails.
             let cluster = self.gateway.cluster();
-            let _ = tokio::time::timeout(timing.handover_timeout(), cluster.transfer_all_leadership()).await;
+            let _ =
+                tokio::time::timeout(timing.handover_timeout(), cluster.transfer_all_leadership())
+                    .await;
             cluster.announce_successor().await;
         }
         if exit != Exit::Failed {
@@ -220,7 +230,8 @@ fn load_cluster<T: Transport>(
     let encryption = encryption_of(config, formation.is_bus_encrypted());
     let tls = BusTls::new(Some(formation.secret()), encryption, env.offload);
     let (transport, seed) = (env.transport.clone(), env.entropy.next_u64());
-    let peers = Peers::new(transport, address_book, Some(formation.secret()), tls, timing_of(config), seed);
+    let peers =
+        Peers::new(transport, address_book, Some(formation.secret()), tls, timing_of(config), seed);
     let cluster =
         Cluster::new(formation, options, (addresses, peers.clone()), env.engine_version, env)?;
     Ok((cluster, peers))
@@ -228,7 +239,11 @@ fn load_cluster<T: Transport>(
 
 /// Creates the background heartbeat sender, which preserves leadership while the node thread is
 /// busy. Returns `None` in the simulation, which has no threads.
-fn background_heartbeats(gateway: &Gateway, peers: &Peers, offload: Offload) -> Option<StallWatchdog> {
+fn background_heartbeats(
+    gateway: &Gateway,
+    peers: &Peers,
+    offload: Offload,
+) -> Option<StallWatchdog> {
     let config = gateway.config.borrow();
     let pulse = || StallWatchdog::new(peers, timing_of(&config), config.engine_stall_timeout());
     (offload == Offload::Threads).then(pulse)
@@ -268,7 +283,10 @@ async fn start_shard(
     let seeds = Seeds { hash: gateway.identity.hash_seed };
     let start = async {
         let imported = import_rdb(&gateway.shard, (&redis_files, seeds), &options, &env.disk).await;
-        imported.map_err(|ImportError { path, reason: problem }| StartError::Import { path, problem })?;
+        imported.map_err(|ImportError { path, reason: problem }| StartError::Import {
+            path,
+            problem,
+        })?;
         Ok::<_, StartError>(GroupHandle::start(options, machine, outcomes, env).await)
     };
     let mut stopped = gateway.stopped();
@@ -281,7 +299,9 @@ async fn start_shard(
         }
     };
     started.map_err(|source| match source {
-        GroupError::Gap(error) => StartError::Gap { problem: error, remedy: recovery_instructions(gateway, &dir) },
+        GroupError::Gap(error) => {
+            StartError::Gap { problem: error, remedy: recovery_instructions(gateway, &dir) }
+        }
         source => StartError::Shard { dir, source },
     })
 }

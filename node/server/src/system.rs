@@ -2,7 +2,7 @@
 //!
 //! Invariant: no other code reads the wall clock or obtains random numbers from the system.
 
-use quoris_world::{Clock, Entropy};
+use quoris_env::{Clock, Entropy};
 
 /// The clock of the operating system.
 #[derive(Clone, Copy, Debug, Default)]

@@ -355,7 +355,10 @@ fn command_getkeys_extracts_keys() {
         client.assert_reply("COMMAND INFO nope", "*1\r\n*-1\r\n").await;
         client.assert_reply("COMMAND DOCS nope", "*0\r\n").await;
         client
-            .assert_reply("COMMAND LIST FILTERBY PATTERN *|rewrite", "*1\r\n$14\r\nconfig|rewrite\r\n")
+            .assert_reply(
+                "COMMAND LIST FILTERBY PATTERN *|rewrite",
+                "*1\r\n$14\r\nconfig|rewrite\r\n",
+            )
             .await;
     });
 }
@@ -517,7 +520,9 @@ fn config_set_rebinds_port_and_address() {
         client.assert_reply("CONFIG SET bind 192.0.2.1", nowhere).await;
         client.assert_reply("CONFIG SET bind \"127.0.0.1 -::1\"", "+OK\r\n").await;
         let mut other = Client::connect(&gateway).await;
-        other.assert_reply("CONFIG GET bind", "*2\r\n$4\r\nbind\r\n$14\r\n127.0.0.1 -::1\r\n").await;
+        other
+            .assert_reply("CONFIG GET bind", "*2\r\n$4\r\nbind\r\n$14\r\n127.0.0.1 -::1\r\n")
+            .await;
     });
 }
 

@@ -5,8 +5,8 @@ mod support;
 use std::fmt::Write as _;
 use std::rc::Rc;
 
-use quoris_world::Exit;
-use support::{Client, run, start, with_node, test_env};
+use quoris_env::Exit;
+use support::{Client, run, start, test_env, with_node};
 
 #[test]
 fn pipelined_writes_share_one_log_entry() {
@@ -110,7 +110,11 @@ fn acknowledged_writes_survive_restart() {
         client.expect("+OK\r\n+OK\r\n:2\r\n+OK\r\n:2\r\n").await;
         running.gateway.stop(Exit::Restart);
         assert_eq!(running.task.await.expect("no panic"), Exit::Restart);
-        assert_eq!(Rc::strong_count(&running.gateway), 1, "a stopped node leaked a gateway reference");
+        assert_eq!(
+            Rc::strong_count(&running.gateway),
+            1,
+            "a stopped node leaked a gateway reference"
+        );
 
         let running = start(&env, &[]).await;
         let mut client = Client::connect(&running.gateway).await;

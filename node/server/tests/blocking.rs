@@ -5,9 +5,9 @@ mod support;
 use std::rc::Rc;
 use std::time::Duration;
 
+use quoris_env::Exit;
 use quoris_gateway::ParkReason;
-use quoris_world::Exit;
-use support::{SplitRoutes, Client, run, start, until_blocked, until_held, with_node, test_env};
+use support::{Client, SplitRoutes, run, start, test_env, until_blocked, until_held, with_node};
 
 #[test]
 fn blocking_pop_returns_available_data_immediately() {
@@ -235,7 +235,9 @@ fn client_unblock_wakes_blocked_client() {
         }
         other.assert_reply("CLIENT UNBLOCK 2", ":0\r\n").await;
         other.assert_reply("CLIENT UNBLOCK 99", ":0\r\n").await;
-        other.assert_reply("CLIENT UNBLOCK x", "-ERR value is not an integer or out of range\r\n").await;
+        other
+            .assert_reply("CLIENT UNBLOCK x", "-ERR value is not an integer or out of range\r\n")
+            .await;
         let reason = "-ERR CLIENT UNBLOCK reason should be TIMEOUT or ERROR\r\n";
         other.assert_reply("CLIENT UNBLOCK 2 never", reason).await;
         other.assert_reply("RPUSH l v", ":1\r\n").await;
@@ -322,7 +324,11 @@ fn log_replay_reproduces_blocking_pops() {
         until_blocked(&running.gateway, 1).await;
         running.gateway.stop(Exit::Restart);
         running.task.await.expect("no panic");
-        assert_eq!(Rc::strong_count(&running.gateway), 1, "a stopped node leaked a gateway reference");
+        assert_eq!(
+            Rc::strong_count(&running.gateway),
+            1,
+            "a stopped node leaked a gateway reference"
+        );
 
         let running = start(&env, &[]).await;
         let mut client = Client::connect(&running.gateway).await;
@@ -391,7 +397,11 @@ fn blmovem_waits_for_enough_elements() {
         pusher.assert_reply("RPUSH l c d", ":2\r\n").await;
         let before = gateway.shard.counts.entries_proposed.get();
         pusher.assert_reply("LRANGE l 0 -1", "*2\r\n$1\r\nc\r\n$1\r\nd\r\n").await;
-        assert_eq!(gateway.shard.counts.entries_proposed.get(), before, "an unsatisfiable pop was proposed");
+        assert_eq!(
+            gateway.shard.counts.entries_proposed.get(),
+            before,
+            "an unsatisfiable pop was proposed"
+        );
         pusher.assert_reply("RPUSH l e f", ":4\r\n").await;
         all.expect("*3\r\n$1\r\nc\r\n$1\r\nd\r\n$1\r\ne\r\n").await;
         pusher.assert_reply("LRANGE l 0 -1", "*1\r\n$1\r\nf\r\n").await;

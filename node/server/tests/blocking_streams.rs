@@ -4,9 +4,9 @@ mod support;
 
 use std::rc::Rc;
 
+use quoris_env::Exit;
 use quoris_gateway::Gateway;
-use quoris_world::Exit;
-use support::{SplitRoutes, Client, run, start, until_blocked, with_node, test_env};
+use support::{Client, SplitRoutes, run, start, test_env, until_blocked, with_node};
 
 /// Encodes the `XREAD` reply for one stream whose entries each have the single field `f`.
 fn entries(key: &str, entries: &[(&str, &str)]) -> String {
@@ -78,7 +78,10 @@ fn timeouts_and_errors_match_redis() {
             )
             .await;
         client
-            .assert_reply("XREADGROUP GROUP none c BLOCK 0 STREAMS s >", &NO_GROUP.replace("'g'", "'none'"))
+            .assert_reply(
+                "XREADGROUP GROUP none c BLOCK 0 STREAMS s >",
+                &NO_GROUP.replace("'g'", "'none'"),
+            )
             .await;
         client.send(b"HELLO 3\r\n").await;
         while client.read_line().await != "*0" {}
@@ -97,8 +100,10 @@ fn entry_reaches_all_readers_and_one_consumer_per_group() {
         let mut one =
             blocked_client(&gateway, "XREADGROUP GROUP g one BLOCK 0 STREAMS s >\r\nPING", 1).await;
         let mut reader = blocked_client(&gateway, "XREAD BLOCK 0 STREAMS s $\r\nPING", 2).await;
-        let mut two = blocked_client(&gateway, "XREADGROUP GROUP g two BLOCK 0 STREAMS s >", 3).await;
-        let mut other = blocked_client(&gateway, "XREADGROUP GROUP h one BLOCK 0 STREAMS s >", 4).await;
+        let mut two =
+            blocked_client(&gateway, "XREADGROUP GROUP g two BLOCK 0 STREAMS s >", 3).await;
+        let mut other =
+            blocked_client(&gateway, "XREADGROUP GROUP h one BLOCK 0 STREAMS s >", 4).await;
         let mut late = blocked_client(&gateway, "XREAD BLOCK 0 STREAMS s 7-0", 5).await;
         let before = gateway.shard.counts.entries_proposed.get();
         adder.assert_reply("XADD s 2-0 f new", "$3\r\n2-0\r\n").await;
@@ -171,7 +176,8 @@ fn dollar_id_is_resolved_when_client_blocks() {
 #[test]
 fn blocked_read_returns_new_entries_of_all_streams() {
     with_node(&[], async |gateway| {
-        let mut client = blocked_client(&gateway, "HELLO 3\r\nXREAD BLOCK 0 STREAMS a b c 0 0 0", 1).await;
+        let mut client =
+            blocked_client(&gateway, "HELLO 3\r\nXREAD BLOCK 0 STREAMS a b c 0 0 0", 1).await;
         while client.read_line().await != "*0" {}
         let mut adder = Client::connect(&gateway).await;
         adder.send(b"MULTI\r\nXADD c 1-0 f v\r\nXADD a 2-0 f v\r\nEXEC\r\n").await;
@@ -248,11 +254,14 @@ fn unrelated_writes_propose_no_wakeup_entries() {
         other.send(b"XADD s 1-0 f v\r\nXGROUP CREATE s g 0\r\nXGROUP CREATE s h 0\r\n").await;
         other.send(b"XREADGROUP GROUP g c COUNT 9 STREAMS s >\r\nECHO ready\r\n").await;
         while other.read_line().await != "ready" {}
-        let consumer = blocked_client(&gateway, "XREADGROUP GROUP g c BLOCK 0 STREAMS s >", 2).await;
+        let consumer =
+            blocked_client(&gateway, "XREADGROUP GROUP g c BLOCK 0 STREAMS s >", 2).await;
         let reader = blocked_client(&gateway, "XREAD BLOCK 0 STREAMS s $", 3).await;
         let before = gateway.shard.counts.entries_proposed.get();
         other.assert_reply("XACK s g 1-0", ":1\r\n").await;
-        other.assert_reply("XREADGROUP GROUP h c STREAMS s >", &entries("s", &[("1-0", "v")])).await;
+        other
+            .assert_reply("XREADGROUP GROUP h c STREAMS s >", &entries("s", &[("1-0", "v")]))
+            .await;
         other.assert_reply("XGROUP DESTROY s h", ":1\r\n").await;
         other.assert_reply("XADD s 0-1 f v", "-ERR The ID specified in XADD is equal or smaller than the target stream top item\r\n").await;
         other.assert_reply("PING", "+PONG\r\n").await;
@@ -308,7 +317,10 @@ fn reads_do_not_block_in_transaction_or_script() {
             let blocking = args.replace("'STREAMS'", "'BLOCK','1','STREAMS'");
             for args in [args, &blocking] {
                 client
-                    .assert_reply(&format!("EVAL \"return redis.call('{name}',{args})\" 1 s"), "$-1\r\n")
+                    .assert_reply(
+                        &format!("EVAL \"return redis.call('{name}',{args})\" 1 s"),
+                        "$-1\r\n",
+                    )
                     .await;
             }
         }
@@ -322,7 +334,8 @@ fn blocked_client_is_redirected_when_slot_migrates() {
         let mut other = Client::connect(&gateway).await;
         other.assert_reply("XGROUP CREATE foo g $ MKSTREAM", OK).await;
         let mut reader = blocked_client(&gateway, "XREAD BLOCK 0 STREAMS foo $", 1).await;
-        let mut consumer = blocked_client(&gateway, "XREADGROUP GROUP g c BLOCK 0 STREAMS foo >", 2).await;
+        let mut consumer =
+            blocked_client(&gateway, "XREADGROUP GROUP g c BLOCK 0 STREAMS foo >", 2).await;
         let mut stays = blocked_client(&gateway, "XREAD BLOCK 0 STREAMS bar $", 3).await;
         gateway.set_routes(Rc::new(SplitRoutes(8192)));
         reader.expect("-MOVED 12182 10.0.0.9:7009\r\n").await;
@@ -398,7 +411,11 @@ fn log_replay_reproduces_group_deliveries() {
         let _left_alone = blocked_client(&running.gateway, line, 1).await;
         running.gateway.stop(Exit::Restart);
         running.task.await.expect("no panic");
-        assert_eq!(Rc::strong_count(&running.gateway), 1, "a stopped node leaked a gateway reference");
+        assert_eq!(
+            Rc::strong_count(&running.gateway),
+            1,
+            "a stopped node leaked a gateway reference"
+        );
 
         let running = start(&env, &[]).await;
         let mut client = Client::connect(&running.gateway).await;

@@ -8,11 +8,11 @@ use std::time::Duration;
 
 use quoris_consensus::{Proposal, Stamp};
 use quoris_engine::version::REPLICATION_STREAM;
+use quoris_env::{Clock, Exit};
 use quoris_gateway::Gateway;
 use quoris_server::SystemClock;
-use quoris_world::{Clock, Exit};
 
-use crate::support::{Client, run, start, with_node, test_env};
+use crate::support::{Client, run, start, test_env, with_node};
 
 const HOUR_MS: i64 = 3_600_000;
 
@@ -42,7 +42,7 @@ async fn wait_for_clock_sync(gateway: &Gateway, clock: &OffsetClock) {
 fn keys_expire_after_clock_jumps_back() {
     run(async {
         let clock = Rc::new(OffsetClock(Cell::new(0)));
-        let env = quoris_world::Env { clock: clock.clone(), ..test_env() };
+        let env = quoris_env::Env { clock: clock.clone(), ..test_env() };
         let running = start(&env, &[]).await;
         let gateway = Rc::clone(&running.gateway);
         let mut client = Client::connect(&gateway).await;
@@ -97,7 +97,7 @@ fn node_stops_at_entry_from_newer_release() {
 #[test]
 fn psync_is_rejected_until_all_nodes_are_upgraded() {
     run(async {
-        let env = quoris_world::Env { engine_version: REPLICATION_STREAM - 1, ..test_env() };
+        let env = quoris_env::Env { engine_version: REPLICATION_STREAM - 1, ..test_env() };
         let running = start(&env, &[]).await;
         let mut client = Client::connect(&running.gateway).await;
         client.send(b"PSYNC ? -1\r\n").await;

@@ -64,7 +64,9 @@ fn invalid_arguments_match_redis_errors() {
             ("METRICS 1 CPU SLOTS 1 16384", "Invalid or out of range slot"),
             ("METRICS 1 CPU SLOTS 1 1 SLOTS 1 2", "SLOTS parameter already specified"),
         ] {
-            client.assert_reply(&format!("HOTKEYS START {request}"), &format!("-ERR {expected}\r\n")).await;
+            client
+                .assert_reply(&format!("HOTKEYS START {request}"), &format!("-ERR {expected}\r\n"))
+                .await;
         }
     });
 }

@@ -7,8 +7,8 @@ use std::path::Path;
 use std::sync::{Arc, Condvar, Mutex};
 
 use quoris_consensus::Offload;
+use quoris_env::Exit;
 use quoris_storage::{Disk, DiskFile, DiskLock, OpenMode};
-use quoris_world::Exit;
 use support::{Client, free_port, run, start, test_env};
 
 const LOADING: &str = "-LOADING Redis is loading the dataset in memory\r\n";

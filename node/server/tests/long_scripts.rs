@@ -54,7 +54,9 @@ fn clients_get_busy_until_script_is_killed() {
         client.expect(KILLED).await;
         other.assert_reply("SCRIPT KILL", NOT_BUSY).await;
         other.assert_reply("GET a", "$1\r\n1\r\n").await;
-        client.assert_reply("EVAL_RO \"return redis.call('GET', KEYS[1])\" 1 a", "$1\r\n1\r\n").await;
+        client
+            .assert_reply("EVAL_RO \"return redis.call('GET', KEYS[1])\" 1 a", "$1\r\n1\r\n")
+            .await;
     });
 }
 
@@ -201,7 +203,10 @@ fn read_only_function_can_be_inspected_and_killed() {
             .await;
         other.assert_reply("FUNCTION KILL", NOT_BUSY).await;
         other
-            .assert_reply("FUNCTION STATS", &format!("*4\r\n$14\r\nrunning_script\r\n$-1\r\n{engines}"))
+            .assert_reply(
+                "FUNCTION STATS",
+                &format!("*4\r\n$14\r\nrunning_script\r\n$-1\r\n{engines}"),
+            )
             .await;
         let mut eval = start_script(&gateway, ENDLESS).await;
         other.assert_reply("FUNCTION STATS", BUSY).await;

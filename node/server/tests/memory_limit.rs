@@ -94,7 +94,10 @@ fn noeviction_rejects_writes_with_oom() {
             )
             .await;
         client
-            .assert_reply("EVAL \"#!lua flags=allow-oom\\nreturn redis.call('del','x')\" 0", ":0\r\n")
+            .assert_reply(
+                "EVAL \"#!lua flags=allow-oom\\nreturn redis.call('del','x')\" 0",
+                ":0\r\n",
+            )
             .await;
         client.assert_reply("DEL a", ":1\r\n").await;
         used.set(0);

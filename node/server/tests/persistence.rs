@@ -2,10 +2,10 @@
 
 mod support;
 
+use quoris_env::Exit;
 use quoris_storage::MemoryDisk;
 use quoris_storage::disk::Fault;
-use quoris_world::Exit;
-use support::{Client, run, start, with_node, test_env_on};
+use support::{Client, run, start, test_env_on, with_node};
 
 /// Returns a numeric field of `INFO persistence`.
 async fn field(client: &mut Client, name: &str) -> i64 {
@@ -68,7 +68,9 @@ fn only_one_snapshot_runs_at_a_time() {
         assert_eq!(field(&mut client, "rdb_saves").await, 2);
         assert_eq!(field(&mut client, "aof_rewrites").await, 2);
         client.assert_reply("BGSAVE now", "-ERR syntax error\r\n").await;
-        client.assert_reply("SAVE now", "-ERR wrong number of arguments for 'save' command\r\n").await;
+        client
+            .assert_reply("SAVE now", "-ERR wrong number of arguments for 'save' command\r\n")
+            .await;
         client.assert_reply("MULTI", "+OK\r\n").await;
         client.assert_reply("SAVE", "-ERR Command not allowed inside a transaction\r\n").await;
         client.assert_reply("DISCARD", "+OK\r\n").await;
@@ -96,7 +98,9 @@ fn save_reports_full_disk_and_recovers() {
         let mut client = Client::connect(&running.gateway).await;
         client.assert_reply("SET a 1", "+OK\r\n").await;
         disk.fail_writes(Fault::NoSpace, 1);
-        client.assert_reply("SAVE", "-ERR failed to write the snapshot, see the server log\r\n").await;
+        client
+            .assert_reply("SAVE", "-ERR failed to write the snapshot, see the server log\r\n")
+            .await;
         client.send(b"INFO persistence\r\n").await;
         assert!(client.read_bulk().await.contains("rdb_last_bgsave_status:err\r\n"));
         client.assert_reply("SET a 2", "+OK\r\n").await;

@@ -4,7 +4,7 @@ mod support;
 
 use std::rc::Rc;
 
-use support::{SplitRoutes, Client, with_node};
+use support::{Client, SplitRoutes, with_node};
 
 /// Encodes a RESP2 array. Elements that start with `:` are integers.
 fn array(args: &[&str]) -> String {
@@ -93,7 +93,9 @@ fn resp2_subscriber_is_limited_to_pubsub_commands() {
         }
         client.assert_reply("PING", &array(&["pong", ""])).await;
         client.assert_reply("PING hi", &array(&["pong", "hi"])).await;
-        client.assert_reply("PING a b", "-ERR wrong number of arguments for 'ping' command\r\n").await;
+        client
+            .assert_reply("PING a b", "-ERR wrong number of arguments for 'ping' command\r\n")
+            .await;
         client.assert_reply("RESET", "+RESET\r\n").await;
         client.assert_reply("GET a", "$-1\r\n").await;
         client.assert_reply("PUBSUB NUMSUB a", "*2\r\n$1\r\na\r\n:0\r\n").await;
@@ -147,7 +149,9 @@ fn pubsub_introspection_reports_subscriptions() {
         client.assert_reply("PUBSUB NUMPAT", ":2\r\n").await;
         client.assert_reply("PUBSUB SHARDCHANNELS", "*1\r\n$1\r\ns\r\n").await;
         client.assert_reply("PUBSUB SHARDNUMSUB s", "*2\r\n$1\r\ns\r\n:1\r\n").await;
-        client.assert_reply("PUBSUB FOO", "-ERR unknown subcommand 'FOO'. Try PUBSUB HELP.\r\n").await;
+        client
+            .assert_reply("PUBSUB FOO", "-ERR unknown subcommand 'FOO'. Try PUBSUB HELP.\r\n")
+            .await;
         let wrong = "-ERR unknown subcommand or wrong number of arguments for 'CHANNELS'. Try PUBSUB HELP.\r\n";
         client.assert_reply("PUBSUB CHANNELS a b", wrong).await;
         client.send(b"INFO stats\r\n").await;

@@ -68,7 +68,9 @@ fn migrate_is_routed_by_its_keys() {
         gateway.set_routes(Rc::new(SplitRoutes { slot: 6000, has_leader: true }));
         let crossing = "-CROSSSLOT Keys in request don't hash to the same slot\r\n";
         client.assert_reply("MIGRATE h 1 foo 0 9", "-MOVED 12182 10.0.0.9:7009\r\n").await;
-        client.assert_reply("MIGRATE h 1 \"\" 0 9 KEYS foo", "-MOVED 12182 10.0.0.9:7009\r\n").await;
+        client
+            .assert_reply("MIGRATE h 1 \"\" 0 9 KEYS foo", "-MOVED 12182 10.0.0.9:7009\r\n")
+            .await;
         client.assert_reply("MIGRATE h 1 \"\" 0 9 KEYS bar foo", crossing).await;
         client.assert_reply("MIGRATE h 1 \"\" 0 9 KEYS bar {bar}2", "+NOKEY\r\n").await;
     });

@@ -87,7 +87,10 @@ fn only_key_count_is_reported_by_default() {
             ("ORDERBY key-count FOO", "syntax error"),
         ] {
             client
-                .assert_reply(&format!("CLUSTER SLOT-STATS {request}"), &format!("-ERR {expected}\r\n"))
+                .assert_reply(
+                    &format!("CLUSTER SLOT-STATS {request}"),
+                    &format!("-ERR {expected}\r\n"),
+                )
                 .await;
         }
     });

@@ -12,10 +12,10 @@ use std::sync::Arc;
 
 use certificates::{Authority, Identity};
 use quoris_config::Config;
+use quoris_env::Exit;
 use quoris_gateway::Gateway;
 use quoris_server::Node;
 use quoris_storage::{Disk, MemoryDisk, OpenMode};
-use quoris_world::Exit;
 use support::{Client, free_port, run, start, test_env_on};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
@@ -76,8 +76,7 @@ impl Fixture {
         run(async {
             let env = test_env_on(&self.memory);
             let port = free_port().to_string();
-            let running =
-                start(&env, &[&["--tls-port", &port], &FILES[..], flags].concat()).await;
+            let running = start(&env, &[&["--tls-port", &port], &FILES[..], flags].concat()).await;
             test(Rc::clone(&running.gateway)).await;
             running.gateway.stop(Exit::Shutdown);
             running.task.await.expect("the node stops without a panic");
@@ -171,7 +170,8 @@ fn handles_large_and_fragmented_traffic() {
 #[test]
 fn tls_auth_clients_controls_client_verification() {
     let (fixture, untrusted) = (Fixture::new(), Authority::new("somebody else"));
-    let (trusted_client, untrusted) = (fixture.authority.issue("friend"), untrusted.issue("stranger"));
+    let (trusted_client, untrusted) =
+        (fixture.authority.issue("friend"), untrusted.issue("stranger"));
     let expired = fixture.authority.issue_expired("former friend");
     let table = [
         ("no", [true, true, true]),
@@ -180,7 +180,8 @@ fn tls_auth_clients_controls_client_verification() {
     ];
     fixture.with_node(&[], async |gateway| {
         for (demand, expected) in table {
-            let mut admin = fixture.client(&gateway, Some(&trusted_client)).await.expect("TLS connect");
+            let mut admin =
+                fixture.client(&gateway, Some(&trusted_client)).await.expect("TLS connect");
             admin.assert_reply(&format!("CONFIG SET tls-auth-clients {demand}"), "+OK\r\n").await;
             let mut accepted = Vec::new();
             for identity in [None, Some(&trusted_client), Some(&untrusted)] {
@@ -195,7 +196,8 @@ fn tls_auth_clients_controls_client_verification() {
 #[test]
 fn invalid_tls_config_is_rejected_without_effect() {
     let fixture = Fixture::new();
-    let (other, expired) = (fixture.authority.issue("other"), fixture.authority.issue_expired("old"));
+    let (other, expired) =
+        (fixture.authority.issue("other"), fixture.authority.issue_expired("old"));
     fixture.write("other.crt", &other.certificate);
     fixture.write("other.key", &other.key);
     fixture.write("old.crt", &expired.certificate);
@@ -337,7 +339,8 @@ fn client_certificate_authenticates_acl_user() {
     fixture.with_node(&flags.split(' ').collect::<Vec<_>>(), async |gateway| {
         let check = async |name: Option<&str>, expected: &str| {
             let identity = name.map(|name| fixture.authority.issue(name));
-            let mut client = fixture.client(&gateway, identity.as_ref()).await.expect("TLS connect");
+            let mut client =
+                fixture.client(&gateway, identity.as_ref()).await.expect("TLS connect");
             client.assert_reply("ACL WHOAMI", expected).await;
         };
         let no_auth = "-NOAUTH Authentication required.\r\n";

@@ -175,7 +175,9 @@ fn optin_and_optout_apply_per_command() {
             "-ERR CLIENT CACHING NO is only valid when tracking is enabled in OPTOUT mode.\r\n";
         reader.assert_reply("CLIENT CACHING NO", no).await;
         writer.assert_reply("MSET a 1 b 1 c 1 d 1 e 1 f 1 g 1", OK).await;
-        reader.expect(&[invalidation(&["b"]), invalidation(&["e"]), invalidation(&["f"])].concat()).await;
+        reader
+            .expect(&[invalidation(&["b"]), invalidation(&["e"]), invalidation(&["f"])].concat())
+            .await;
         reader.assert_reply("CLIENT TRACKING OFF", OK).await;
         reader.assert_reply("CLIENT TRACKING ON OPTOUT", OK).await;
         reader.assert_reply("GET a", "$1\r\n1\r\n").await;

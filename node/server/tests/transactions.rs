@@ -4,8 +4,8 @@ mod support;
 
 use std::rc::Rc;
 
-use quoris_world::Exit;
-use support::{SplitRoutes, Client, run, start, with_node, test_env};
+use quoris_env::Exit;
+use support::{Client, SplitRoutes, run, start, test_env, with_node};
 
 #[test]
 fn queued_commands_commit_as_one_entry() {
@@ -185,7 +185,11 @@ fn log_replay_restores_transactions() {
         client.expect("*4\r\n+OK\r\n:2\r\n+OK\r\n+OK\r\n:6\r\n").await;
         running.gateway.stop(Exit::Restart);
         running.task.await.expect("no panic");
-        assert_eq!(Rc::strong_count(&running.gateway), 1, "a stopped node leaked a gateway reference");
+        assert_eq!(
+            Rc::strong_count(&running.gateway),
+            1,
+            "a stopped node leaked a gateway reference"
+        );
 
         let running = start(&env, &[]).await;
         let mut client = Client::connect(&running.gateway).await;

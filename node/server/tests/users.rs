@@ -4,9 +4,9 @@ mod support;
 
 use std::rc::Rc;
 
+use quoris_env::Exit;
 use quoris_gateway::Gateway;
-use quoris_world::Exit;
-use support::{Client, run, start, until_blocked, with_node, test_env};
+use support::{Client, run, start, test_env, until_blocked, with_node};
 
 const NO_KEY: &str = "-NOPERM No permissions to access a key\r\n";
 const NO_CHANNEL: &str = "-NOPERM No permissions to access a channel\r\n";
@@ -58,7 +58,8 @@ fn command_key_and_channel_permissions_are_enforced() {
         al.assert_reply("GET r", "$-1\r\n").await;
         al.assert_reply("SET r 1", NO_KEY).await;
         al.assert_reply("MGET a b", NO_KEY).await;
-        al.assert_reply("DEL a", "-NOPERM User al has no permissions to run the 'del' command\r\n").await;
+        al.assert_reply("DEL a", "-NOPERM User al has no permissions to run the 'del' command\r\n")
+            .await;
         let config = "-NOPERM User al has no permissions to run the 'config|get' command\r\n";
         al.assert_reply("CONFIG GET maxmemory", config).await;
         al.assert_reply("PUBLISH ch m", ":0\r\n").await;
@@ -79,7 +80,8 @@ fn transaction_is_checked_at_queue_and_exec() {
         let (mut admin, mut al) = admin_and_user(&gateway, "~a +get +set +exec +multi +eval").await;
         al.assert_reply("MULTI", "+OK\r\n").await;
         al.assert_reply("GET b", NO_KEY).await;
-        al.assert_reply("EXEC", "-EXECABORT Transaction discarded because of previous errors.\r\n").await;
+        al.assert_reply("EXEC", "-EXECABORT Transaction discarded because of previous errors.\r\n")
+            .await;
         let since = "-NOPERM ACLs rules changed between the moment the transaction was accumulated \
                      and the EXEC call. This command is no longer allowed for the following reason: \
                      no permission to execute the command or subcommand\r\n";
@@ -101,7 +103,8 @@ fn script_has_permissions_of_caller() {
         let (mut admin, mut al) = admin_and_user(&gateway, rules).await;
         let denied = "-ERR ACL failure in script: No permissions to access a key";
         for eval in ["EVAL", "EVAL_RO"] {
-            al.assert_reply(&format!("{eval} \"return redis.call('get', 'a')\" 0"), "$-1\r\n").await;
+            al.assert_reply(&format!("{eval} \"return redis.call('get', 'a')\" 0"), "$-1\r\n")
+                .await;
             al.assert_reply(
                 &format!("{eval} \"return redis.pcall('get', 'b')\" 0"),
                 &format!("{denied}\r\n"),
@@ -252,7 +255,8 @@ fn role_permissions_apply_to_its_users() {
         al.assert_reply("GET a", NO_KEY).await;
         al.assert_reply("GET b", "$-1\r\n").await;
         admin.assert_reply("ACL SETUSER al resetroles", "+OK\r\n").await;
-        al.assert_reply("GET b", "-NOPERM User al has no permissions to run the 'get' command\r\n").await;
+        al.assert_reply("GET b", "-NOPERM User al has no permissions to run the 'get' command\r\n")
+            .await;
         admin.assert_reply("ACL DELROLE reader other", ":1\r\n").await;
         admin.assert_reply("ACL ROLES", "*0\r\n").await;
     });

@@ -85,7 +85,9 @@ pub(crate) async fn remove_all(shard: &Shard, now_ms: u64) -> bool {
         if let Some(expired) = expired {
             if !expired.keys.is_empty() {
                 has_found = true;
-                if shard.propose_and_wait(payload("quoris.expire", &expired.keys)).await != ProposalOutcome::Applied {
+                if shard.propose_and_wait(payload("quoris.expire", &expired.keys)).await
+                    != ProposalOutcome::Applied
+                {
                     return false;
                 }
             }

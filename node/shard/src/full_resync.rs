@@ -70,7 +70,8 @@ impl Shard {
     /// Returns an error if a write fails or the state is replaced meanwhile.
     pub async fn write_full_resync(&self) -> io::Result<ResyncSnapshot> {
         let mut writer = self.group().begin_export().await;
-        let (mut chunk, mut trailing_commands) = (Vec::with_capacity(CHUNK_BYTES * 5 / 4), Vec::new());
+        let (mut chunk, mut trailing_commands) =
+            (Vec::with_capacity(CHUNK_BYTES * 5 / 4), Vec::new());
         let outcome = loop {
             let step = self.step_full_resync(&mut chunk, &mut trailing_commands);
             let is_done = matches!(step, Step::Complete | Step::Replaced);

@@ -32,12 +32,12 @@
 
 mod admission;
 mod budget;
-mod full_resync;
-mod import;
 mod eviction;
 mod expiry;
 mod frontend;
+mod full_resync;
 pub mod functions;
+mod import;
 mod loading;
 mod machine;
 mod migration;
@@ -56,20 +56,20 @@ use quoris_cluster::Cluster;
 use quoris_consensus::{GroupHandle, GroupStatus, Proposal};
 pub use quoris_engine::VERSION as ENGINE_VERSION;
 use quoris_engine::{Engine, Interests, Rng};
-use quoris_world::event_log::EventLog;
-use quoris_world::{Clock, Entropy, Stop};
+use quoris_env::event_log::EventLog;
+use quoris_env::{Clock, Entropy, Stop};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 pub use self::admission::Admission;
-pub use self::budget::{Budget, BackgroundTask, StepStats};
-pub use self::full_resync::ResyncSnapshot;
-pub use self::import::{ReplicationImporter, ImportError, RedisFiles, import_rdb};
+pub use self::budget::{BackgroundTask, Budget, StepStats};
 pub use self::eviction::Eviction;
 pub use self::expiry::Expiry;
 pub use self::frontend::{Frontend, MemoryLimit, ShardOptions};
+pub use self::full_resync::ResyncSnapshot;
 use self::functions::FunctionChanges;
-pub use self::loading::{LoadingStatus, Loading, bytes_on_disk};
+pub use self::import::{ImportError, RedisFiles, ReplicationImporter, import_rdb};
+pub use self::loading::{Loading, LoadingStatus, bytes_on_disk};
 pub use self::machine::{ShardMachine, empty_engine};
 use self::migration::MigrationState;
 pub use self::migration::ShardMigrationHandler;
@@ -166,8 +166,16 @@ impl Counts {
 impl Shard {
     /// Creates a replica without a group. [`Shard::set_group`] attaches one.
     pub fn new(parts: Parts) -> Rc<Self> {
-        let Parts { engine, cluster, reclaim, pending_settings, clock, entropy, event_log: journal, stop } =
-            parts;
+        let Parts {
+            engine,
+            cluster,
+            reclaim,
+            pending_settings,
+            clock,
+            entropy,
+            event_log: journal,
+            stop,
+        } = parts;
         let now_ms = clock.unix_ms();
         Rc::new(Shard {
             engine: RefCell::new(engine),

@@ -121,7 +121,11 @@ impl Loading {
             }
             _ => self.progress.read_bytes(),
         };
-        Some(LoadingStatus { total, loaded: loaded.min(total), elapsed: self.since.get().elapsed() })
+        Some(LoadingStatus {
+            total,
+            loaded: loaded.min(total),
+            elapsed: self.since.get().elapsed(),
+        })
     }
 }
 

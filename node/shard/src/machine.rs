@@ -5,7 +5,10 @@ use std::rc::{Rc, Weak};
 use std::task::{Context, Poll};
 
 use anyhow::Context as _;
-use quoris_consensus::{SnapshotVerifier, Committed, SnapshotLoader, LogPosition, StateMachine, SnapshotProgress, LoadProgress};
+use quoris_consensus::{
+    Committed, LoadProgress, LogPosition, SnapshotLoader, SnapshotProgress, SnapshotVerifier,
+    StateMachine,
+};
 use quoris_engine::effects::{Effect, Effects};
 use quoris_engine::snapshot::{Checker, Loader};
 use quoris_engine::{Engine, Seeds, Settings, Stamp, UnknownCommand};
@@ -85,7 +88,8 @@ impl StateMachine for ShardMachine {
         let failed = match outcome {
             Ok(failed) => failed,
             Err(UnknownCommand(name)) => {
-                self.fatal_error = Some(upgrade_required(entry.position, &format!("command {name:?}")));
+                self.fatal_error =
+                    Some(upgrade_required(entry.position, &format!("command {name:?}")));
                 return;
             }
         };
@@ -166,7 +170,8 @@ impl StateMachine for ShardMachine {
         loaded: Box<dyn SnapshotLoader>,
     ) -> anyhow::Result<()> {
         let loaded: Box<dyn Any> = loaded;
-        let loaded = loaded.downcast::<EngineLoader>().expect("the loader was created by this machine");
+        let loaded =
+            loaded.downcast::<EngineLoader>().expect("the loader was created by this machine");
         let mut restored = loaded.0.finish().context("read the snapshot")?;
         let shard = self.shard();
         restored.inherit_script_host(&mut shard.engine.borrow_mut());

@@ -9,7 +9,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use quoris_consensus::LogPosition;
-use quoris_world::event_log::Event;
+use quoris_env::event_log::Event;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep};
 
@@ -131,7 +131,12 @@ impl Saves {
 
     /// Checks whether the shard has taken an automatic snapshot since the last call, and records it
     /// if so.
-    pub fn detect_automatic_snapshot(&self, newest: Option<LogPosition>, now_ms: u64, changes: u64) -> bool {
+    pub fn detect_automatic_snapshot(
+        &self,
+        newest: Option<LogPosition>,
+        now_ms: u64,
+        changes: u64,
+    ) -> bool {
         let newest = Newest { index: newest.map(|position| position.index) };
         let before = self.newest.replace(Some(newest));
         let is_new = before.is_some_and(|before| before < newest) && self.job.get().is_none();

@@ -126,7 +126,11 @@ pub(crate) fn changed(shard: &Shard, tag: Option<u64>, stamped_ms: u64) {
         shard.pending_settings.clear();
     } else if stamped_ms > shard.started_ms {
         // A change made after this node read its file overrides the pending value.
-        shard.pending_settings.values.borrow_mut().retain(|(name, _)| !changed_names.contains(name));
+        shard
+            .pending_settings
+            .values
+            .borrow_mut()
+            .retain(|(name, _)| !changed_names.contains(name));
     }
 }
 
@@ -175,7 +179,10 @@ mod tests {
         let payload = payload(&pending_for(&[], false), &Settings::default());
         let payload = payload.expect("one shard is the default");
         assert!(String::from_utf8_lossy(&payload).contains("several-shards\r\n$3\r\nyes\r\n"));
-        assert!(pending_for(&[("maxclients", "77")], true).is_empty(), "maxclients is not a shard setting");
+        assert!(
+            pending_for(&[("maxclients", "77")], true).is_empty(),
+            "maxclients is not a shard setting"
+        );
     }
 
     #[test]

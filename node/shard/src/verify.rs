@@ -27,7 +27,7 @@ use bytes::Bytes;
 use quoris_cluster::DigestComparison;
 use quoris_consensus::{Backoff, GroupHandle, LogPosition, RaftId};
 use quoris_engine::version;
-use quoris_world::Exit;
+use quoris_env::Exit;
 use tokio::sync::Notify;
 use tokio::task::yield_now;
 use tokio::time::{Instant, sleep};
@@ -107,7 +107,10 @@ pub(crate) fn applied(shard: &Shard, position: LogPosition) {
     verifier.last_round.set(Instant::now());
     let mut engine = shard.engine.borrow_mut();
     if engine.is_writing_snapshot() || engine.is_digesting() {
-        tracing::info!(index = position.index, "skipping verification round: a snapshot or digest is in progress");
+        tracing::info!(
+            index = position.index,
+            "skipping verification round: a snapshot or digest is in progress"
+        );
         return;
     }
     engine.begin_digest();
@@ -259,7 +262,9 @@ async fn fetch(group: &GroupHandle, right: &[RaftId], mut backoff: Backoff) {
                 }
                 return;
             }
-            Err(error) => tracing::warn!(from = %format_args!("{node:016x}"), %error, "failed to fetch a snapshot"),
+            Err(error) => {
+                tracing::warn!(from = %format_args!("{node:016x}"), %error, "failed to fetch a snapshot")
+            }
         }
         sleep(backoff.next_delay()).await;
     }

@@ -23,16 +23,10 @@ const FLUSH_EVERY_MS: u64 = 10_000;
 pub enum EventStoreError {
     /// An I/O operation failed.
     #[error("{path}: {source}", path = path.display())]
-    Io {
-        path: PathBuf,
-        source: io::Error,
-    },
+    Io { path: PathBuf, source: io::Error },
     /// The database is corrupt, or sled has failed.
     #[error("{path}: {source}", path = path.display())]
-    Database {
-        path: PathBuf,
-        source: sled::Error,
-    },
+    Database { path: PathBuf, source: sled::Error },
 }
 
 /// An open event database.
@@ -185,7 +179,10 @@ impl Series {
     ///
     /// # Errors
     /// As [`EventStore::series`].
-    pub fn retain(&mut self, mut keep: impl FnMut(RecordId) -> bool) -> Result<(), EventStoreError> {
+    pub fn retain(
+        &mut self,
+        mut keep: impl FnMut(RecordId) -> bool,
+    ) -> Result<(), EventStoreError> {
         for key in self.tree.iter().keys() {
             let key = key.map_err(database_error(&self.path))?;
             if !RecordId::of_key(&key).is_some_and(&mut keep) {

@@ -47,9 +47,9 @@
 
 mod contain;
 pub mod disk;
+pub mod event_store;
 mod frame;
 pub mod identity;
-pub mod event_store;
 pub mod log;
 pub mod lost_writes;
 pub mod meta;
@@ -60,19 +60,19 @@ pub mod watermark;
 
 pub use contain::{contain_panics, contained};
 pub use disk::{
-    Disk, DiskFile, DiskLock, MemoryDisk, OpenMode, RealDisk, IoPressure, read_file,
+    Disk, DiskFile, DiskLock, IoPressure, MemoryDisk, OpenMode, RealDisk, read_file,
     replace_private_file,
 };
-pub use identity::{DataDir, IdentityError};
 pub use event_store::{EventStore, EventStoreError};
+pub use identity::{DataDir, IdentityError};
 pub use log::{
-    Archive, ArchivedSegment, Log, LogError, LogItem, LogOptions, LogTail, Record, RecordKind,
-    Stamp, LogRange, Watermark, Watermarks,
+    Archive, ArchivedSegment, Log, LogError, LogItem, LogOptions, LogRange, LogTail, Record,
+    RecordKind, Stamp, Watermark, Watermarks,
 };
 pub use lost_writes::{Discarded, LostWrites};
 pub use meta::{Compaction, DiskMeta, Meta, MetaError, open_meta};
 pub use snapshots::{
     PartialSnapshot, Preamble, SnapshotError, SnapshotFile, SnapshotMeta, SnapshotWriter, Snapshots,
 };
-pub use sync::{SyncTicket, Syncer, PendingSync};
+pub use sync::{PendingSync, SyncTicket, Syncer};
 pub use watermark::{GroupWatermark, Marks, Position, SavedVote};

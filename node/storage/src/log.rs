@@ -63,17 +63,17 @@
 
 mod archive;
 mod cache;
+mod deferred_write;
 mod error;
 mod files;
 mod index;
-mod deferred_write;
 mod mark;
 mod purge;
+mod range;
 mod read;
 mod record;
 mod recover;
 mod segment;
-mod range;
 mod tail;
 mod terms;
 mod watermark;
@@ -83,19 +83,19 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 pub use archive::{Archive, ArchivedSegment};
+pub(crate) use deferred_write::DeferredWrite;
 pub use error::LogError;
 pub use files::ObsoleteFiles;
-pub(crate) use deferred_write::DeferredWrite;
 pub use purge::{Purge, Purged};
+pub use range::LogRange;
 pub use record::{Record, RecordKind, Stamp};
 pub(crate) use segment::SegmentFile;
-pub use range::LogRange;
 pub use tail::{LogItem, LogTail};
 pub use watermark::{Watermark, Watermarks};
 
 use self::cache::Cache;
 use self::index::{Index, Run};
-use self::mark::{PurgeMark, MarkFile};
+use self::mark::{MarkFile, PurgeMark};
 use self::record::{Head, Kind, PAYLOAD_BYTES_MAX};
 use self::segment::{Segment, Spare};
 use crate::disk::Disk;
@@ -338,7 +338,8 @@ impl Log {
                 self.defer_write(record, unsynced);
                 continue;
             }
-            let place = FramePosition { file, offset: self.newest().len + self.buffer.len() as u64 };
+            let place =
+                FramePosition { file, offset: self.newest().len + self.buffer.len() as u64 };
             record::encode(&mut self.buffer, &Head::of(record), &record.payload, place, unsynced);
         }
         self.write(self.segments.len() - 1)?;

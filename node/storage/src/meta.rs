@@ -5,8 +5,8 @@
 //! in which they were made.
 
 mod disk;
-mod sled;
 mod legacy_format;
+mod sled;
 
 use std::io;
 use std::path::PathBuf;
@@ -34,19 +34,14 @@ pub enum MetaError {
          or empty the data directory and let this node be rebuilt by its peers",
         path = path.display()
     )]
-    Missing {
-        path: PathBuf,
-    },
+    Missing { path: PathBuf },
     /// The file is corrupt or is not a metadata store.
     #[error(
         "{path}: damaged or not a metadata store ({detail}); restore the data directory from a \
          backup, or empty it and let this node be rebuilt by its peers",
         path = path.display()
     )]
-    Corrupt {
-        path: PathBuf,
-        detail: String,
-    },
+    Corrupt { path: PathBuf, detail: String },
     /// An earlier write or sync failed, so what is on disk is unknown.
     #[error("{path}: not written because an earlier attempt failed ({detail}); restart the node", path = path.display())]
     Failed {

@@ -26,9 +26,9 @@
 //! A snapshot received from a peer has the same format; see [`PartialSnapshot`].
 
 mod format;
+mod legacy_format;
 mod partial;
 mod preamble;
-mod legacy_format;
 mod writer;
 
 use std::io;
@@ -62,10 +62,7 @@ pub enum SnapshotError {
     },
     /// The file is corrupt or is not a Quoris snapshot.
     #[error("{path}: not a usable snapshot ({detail})", path = path.display())]
-    Corrupt {
-        path: PathBuf,
-        detail: String,
-    },
+    Corrupt { path: PathBuf, detail: String },
     /// The file holds the state of another group.
     #[error("{path}: a snapshot of group {found}, not of {expected}; move it away or choose another directory", path = path.display())]
     Foreign {
@@ -321,7 +318,8 @@ impl SnapshotFile {
     fn read_header(file: Arc<dyn DiskFile>, path: &Path) -> Result<SnapshotFile, SnapshotError> {
         let found =
             format::read_header(file.as_ref()).map_err(io_error("read the snapshot", path))?;
-        let Layout { meta, state_offset: state_at, len } = found.map_err(|detail| corrupt(path, detail))?;
+        let Layout { meta, state_offset: state_at, len } =
+            found.map_err(|detail| corrupt(path, detail))?;
         Ok(SnapshotFile { meta, path: path.to_owned(), file, state_offset: state_at, len })
     }
 

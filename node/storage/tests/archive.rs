@@ -9,8 +9,12 @@ use quoris_storage::{
     Record, RecordKind, Stamp, read_file,
 };
 
-const SMALL: LogOptions =
-    LogOptions { segment_bytes: 400, spare_bytes: 1200, cache_bytes: 300, deferred_bytes: usize::MAX };
+const SMALL: LogOptions = LogOptions {
+    segment_bytes: 400,
+    spare_bytes: 1200,
+    cache_bytes: 300,
+    deferred_bytes: usize::MAX,
+};
 
 fn record(index: u64, term: u64) -> Record {
     let payload = format!("*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$8\r\n{index:08}\r\n");
@@ -94,7 +98,8 @@ fn segments_are_contiguous_and_listed_in_the_manifest() {
         assert_eq!(fixture.archived(0), records(0..4000, 1));
         let late = fixture.archived(3990);
         assert!(late.len() < 4000 && late.ends_with(&records(3990..4000, 1)));
-        let manifest = read_file(&*fixture.disk, &fixture.archive.dir().join("manifest.txt")).unwrap();
+        let manifest =
+            read_file(&*fixture.disk, &fixture.archive.dir().join("manifest.txt")).unwrap();
         let manifest = String::from_utf8(manifest).unwrap();
         assert_eq!(manifest.lines().count(), 2 + segments.len());
         assert!(manifest.contains("2023-11-14T22:13:20.000Z"), "{manifest}");
@@ -102,7 +107,8 @@ fn segments_are_contiguous_and_listed_in_the_manifest() {
         let covered = segments[1].last + 1;
         assert_eq!(fixture.archive.prune(covered).unwrap(), 2);
         assert_eq!(fixture.archive.segments().unwrap(), segments[2..]);
-        let manifest = read_file(&*fixture.disk, &fixture.archive.dir().join("manifest.txt")).unwrap();
+        let manifest =
+            read_file(&*fixture.disk, &fixture.archive.dir().join("manifest.txt")).unwrap();
         assert_eq!(String::from_utf8(manifest).unwrap().lines().count(), segments.len());
     });
 }

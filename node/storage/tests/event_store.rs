@@ -64,7 +64,11 @@ fn corrupt_database_is_set_aside_and_only_the_last_is_kept() {
     for run in 1..4 {
         let store = open(dir.path());
         let mut events = store.series("events", 10_000).unwrap();
-        assert_eq!(events.newest(0, 1).unwrap().len(), 0, "run {run} starts with an empty database");
+        assert_eq!(
+            events.newest(0, 1).unwrap().len(),
+            0,
+            "run {run} starts with an empty database"
+        );
         for at_ms in 0..3000 {
             events.push(at_ms, &[b'x'; 300]).unwrap();
         }

@@ -10,8 +10,12 @@ use quoris_storage::{
 };
 
 /// Small enough that a handful of records fills a segment and the cache.
-const SMALL: LogOptions =
-    LogOptions { segment_bytes: 400, spare_bytes: 1200, cache_bytes: 300, deferred_bytes: usize::MAX };
+const SMALL: LogOptions = LogOptions {
+    segment_bytes: 400,
+    spare_bytes: 1200,
+    cache_bytes: 300,
+    deferred_bytes: usize::MAX,
+};
 
 fn on_both_disks(test: impl Fn(Arc<dyn Disk>, &Path)) {
     test(Arc::new(MemoryDisk::new()), Path::new("/data/aof"));

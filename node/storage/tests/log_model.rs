@@ -326,7 +326,7 @@ proptest! {
 
     #[test]
     fn recovery_yields_a_state_since_the_last_sync(ops in ops()) {
-        let mut world = Harness::new();
+        let mut harness = Harness::new();
         for op in &ops {
             harness.run(op);
         }

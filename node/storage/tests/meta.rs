@@ -104,7 +104,7 @@ proptest! {
     fn crash_keeps_all_flushed_changes(ops in ops()) {
         let disk = MemoryDisk::new();
         let meta = DiskMeta::open(disk.mount(), Path::new(DIR)).unwrap();
-        let mut world = Harness {
+        let mut harness = Harness {
             disk, meta, now: Pairs::new(), possible: vec![Pairs::new()], outage: None,
         };
         for op in &ops {

@@ -8,7 +8,7 @@ use alloc::string::ToString;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
-use crate::change::{Change, ChangeOutcome, ChangeError};
+use crate::change::{Change, ChangeError, ChangeOutcome};
 use crate::departure::Departure;
 use crate::functions::Functions;
 use crate::id::{Epoch, JobId, NodeId, ShardId, Term};
@@ -28,7 +28,7 @@ enum Effect {
     ClientVisible,
 }
 
-use Effect::{NoChange, ClientVisible, Internal};
+use Effect::{ClientVisible, Internal, NoChange};
 
 impl Topology {
     /// Applies one entry of the topology group's log.
@@ -46,7 +46,9 @@ impl Topology {
             Change::ReleaseSlots { shard, slots } => self.release_slots(shard, &slots),
             Change::SetVoters { voters } => self.set_voters(voters),
             Change::SetFunctions(functions) => self.set_functions(functions),
-            Change::FollowFunctions { shard, version } => self.set_shard_function_version(shard, version),
+            Change::FollowFunctions { shard, version } => {
+                self.set_shard_function_version(shard, version)
+            }
             Change::SetUsers(change) => self.set_users(change),
             Change::StartMigrations { orders, at_ms } => self.start_migrations(&orders, at_ms),
             Change::AdvanceMigration { id, step, at_ms } => self.advance_migration(id, step, at_ms),
@@ -248,7 +250,11 @@ impl Topology {
         Ok(Internal)
     }
 
-    fn set_shard_function_version(&mut self, id: ShardId, version: u64) -> Result<Effect, ChangeError> {
+    fn set_shard_function_version(
+        &mut self,
+        id: ShardId,
+        version: u64,
+    ) -> Result<Effect, ChangeError> {
         let newest = self.function_version();
         let shard = self.shard_mut(id)?;
         if version > newest {
@@ -263,7 +269,9 @@ impl Topology {
 
     fn set_users(&mut self, change: UserChange) -> Result<Effect, ChangeError> {
         let version = self.user_version();
-        if change.version == version && self.users().is_some_and(|users| users.already_contains(&change)) {
+        if change.version == version
+            && self.users().is_some_and(|users| users.already_contains(&change))
+        {
             return Ok(NoChange);
         }
         if change.version != version + 1 {
@@ -278,7 +286,11 @@ impl Topology {
         Ok(Internal)
     }
 
-    fn start_migrations(&mut self, specs: &[MigrationSpec], at_ms: u64) -> Result<Effect, ChangeError> {
+    fn start_migrations(
+        &mut self,
+        specs: &[MigrationSpec],
+        at_ms: u64,
+    ) -> Result<Effect, ChangeError> {
         if specs.is_empty() {
             return Err(ChangeError::NoSlots);
         }
@@ -319,7 +331,12 @@ impl Topology {
         Ok(())
     }
 
-    fn advance_migration(&mut self, id: JobId, step: Step, at_ms: u64) -> Result<Effect, ChangeError> {
+    fn advance_migration(
+        &mut self,
+        id: JobId,
+        step: Step,
+        at_ms: u64,
+    ) -> Result<Effect, ChangeError> {
         let position = self.migrations.iter().position(|job| job.id == id);
         let mut job = match position {
             Some(position) => self.migrations[position].clone(),
@@ -416,7 +433,8 @@ impl Topology {
     /// Maps each slot that is locked by a migration to the job's index in `migrations`.
     fn migrating_slots(&self) -> SlotMap {
         let mut moving = SlotMap::empty();
-        for (position, job) in self.migrations.iter().enumerate().filter(|(_, job)| job.locks_slots())
+        for (position, job) in
+            self.migrations.iter().enumerate().filter(|(_, job)| job.locks_slots())
         {
             job.slots().for_each(|slot| moving.set(slot, Some(position)));
         }
@@ -425,7 +443,9 @@ impl Topology {
 
     fn check_not_migrating(&self, moving: &SlotMap, slot: Slot) -> Result<(), ChangeError> {
         match moving.owner(slot) {
-            Some(position) => Err(ChangeError::SlotMigrating { slot, job: self.migrations[position].id }),
+            Some(position) => {
+                Err(ChangeError::SlotMigrating { slot, job: self.migrations[position].id })
+            }
             None => Ok(()),
         }
     }

@@ -25,10 +25,7 @@ pub enum Change {
     /// Initializes the topology from a plan. Created by [`Change::form`].
     Form(Box<Plan>),
     /// Records a node's current address.
-    SetAddress {
-        node: NodeId,
-        address: Address,
-    },
+    SetAddress { node: NodeId, address: Address },
     /// Records a shard's leader. Ignored if a higher term is already recorded.
     SetLeader {
         shard: ShardId,
@@ -42,24 +39,13 @@ pub enum Change {
     AddShard(Node),
     /// Removes a node permanently; its ID cannot be reused. A shard without slots is removed with
     /// its last node.
-    RemoveNode {
-        node: NodeId,
-    },
+    RemoveNode { node: NodeId },
     /// Notes which node is to replace a member, or one that has been removed. Changes no membership.
-    SetSuccessor {
-        node: NodeId,
-        successor: NodeId,
-    },
+    SetSuccessor { node: NodeId, successor: NodeId },
     /// Assigns unowned slots to a shard.
-    AssignSlots {
-        shard: ShardId,
-        slots: Vec<SlotRange>,
-    },
+    AssignSlots { shard: ShardId, slots: Vec<SlotRange> },
     /// Unassigns slots that the shard owns.
-    ReleaseSlots {
-        shard: ShardId,
-        slots: Vec<SlotRange>,
-    },
+    ReleaseSlots { shard: ShardId, slots: Vec<SlotRange> },
     /// Sets the desired voters of the topology group.
     SetVoters {
         /// One to five nodes.
@@ -90,10 +76,7 @@ pub enum Change {
         at_ms: u64,
     },
     /// Records that the source or target of a decided migration has cleaned up.
-    SettleMigration {
-        id: JobId,
-        side: Side,
-    },
+    SettleMigration { id: JobId, side: Side },
 }
 
 impl Change {
@@ -176,7 +159,9 @@ impl fmt::Display for ChangeError {
             }
             Self::ShardExists(shard) => write!(f, "shard {shard} is already in the cluster"),
             Self::TooManyShards => f.write_str("the cluster already has as many shards as slots"),
-            Self::ShardFull(shard) => write!(f, "shard {shard} already has the maximum number of members"),
+            Self::ShardFull(shard) => {
+                write!(f, "shard {shard} already has the maximum number of members")
+            }
             Self::ShardNotBootstrapped(shard) => write!(
                 f,
                 "shard {shard} has not elected its first leader yet; start its first node or \
@@ -198,11 +183,15 @@ impl fmt::Display for ChangeError {
             Self::LastNode(node) => write!(f, "node {node} is the only node in the cluster"),
             Self::NoSlots => f.write_str("no slots specified"),
             Self::DuplicateSlots => f.write_str("a slot is specified more than once"),
-            Self::SlotAlreadyOwned { slot, shard } => write!(f, "slot {slot} is owned by shard {shard}"),
+            Self::SlotAlreadyOwned { slot, shard } => {
+                write!(f, "slot {slot} is owned by shard {shard}")
+            }
             Self::SlotNotOwned { slot, shard } => {
                 write!(f, "slot {slot} is not owned by shard {shard}")
             }
-            Self::SlotMigrating { slot, job } => write!(f, "slot {slot} is part of migration {job}"),
+            Self::SlotMigrating { slot, job } => {
+                write!(f, "slot {slot} is part of migration {job}")
+            }
             Self::SameShard(shard) => write!(f, "shard {shard} is both source and target"),
             Self::EmptyShard(shard) => write!(f, "shard {shard} has no members"),
             Self::JobExists(job) => write!(f, "a different migration with ID {job} already exists"),
@@ -216,9 +205,14 @@ impl fmt::Display for ChangeError {
             Self::FunctionVersionConflict { version } => {
                 write!(f, "function version conflict: the current version is {version}")
             }
-            Self::UserVersionConflict { version } => write!(f, "ACL version conflict: the current version is {version}"),
+            Self::UserVersionConflict { version } => {
+                write!(f, "ACL version conflict: the current version is {version}")
+            }
             Self::UsersTooLarge => {
-                write!(f, "the names and rules of all users exceed the limit of {USERS_BYTES_MAX} bytes")
+                write!(
+                    f,
+                    "the names and rules of all users exceed the limit of {USERS_BYTES_MAX} bytes"
+                )
             }
             Self::UndecidedJob(job) => write!(f, "migration {job} has no outcome yet"),
         }

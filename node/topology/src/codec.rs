@@ -60,9 +60,7 @@ pub enum DecodeError {
     /// This release does not support the format version.
     Version(u8),
     /// The input exceeds the size limit.
-    TooLong {
-        bytes: usize,
-    },
+    TooLong { bytes: usize },
     /// The payload is not valid JSON or does not match the schema.
     Json(String),
     /// The snapshot violates an invariant, which the text describes.
@@ -78,7 +76,9 @@ impl fmt::Display for DecodeError {
                 "decode topology: unsupported format {version}; this release reads 1 to \
                  {FORMAT_VERSION}"
             ),
-            Self::TooLong { bytes } => write!(f, "decode topology: input is too large ({bytes} bytes)"),
+            Self::TooLong { bytes } => {
+                write!(f, "decode topology: input is too large ({bytes} bytes)")
+            }
             Self::Json(error) => write!(f, "decode topology: {error}"),
             Self::Inconsistent(error) => write!(f, "decode topology: {error}"),
         }
@@ -229,7 +229,10 @@ impl Topology {
         }
         require(homes.len() == self.nodes.len(), "a member is unknown, or a node has no shard")?;
         for node in self.nodes.values() {
-            require(homes.get(&node.id) == Some(&node.shard), "a node is not a member of its own shard")?;
+            require(
+                homes.get(&node.id) == Some(&node.shard),
+                "a node is not a member of its own shard",
+            )?;
         }
         let has_left = |node: &NodeId| self.was_removed(node.raft_id());
         require(!self.nodes.keys().any(has_left), "a removed node is still listed")?;

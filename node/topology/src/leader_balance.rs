@@ -27,7 +27,9 @@ pub fn next_leader_transfer(
         // Do nothing while a shard has no leader, because its election will change the counts.
         *leader_counts.entry(machine(leader_of(shard)?)?).or_default() += 1;
     }
-    let count = |node: NodeId| machine(node).map_or(0, |host| leader_counts.get(host).copied().unwrap_or(0));
+    let count = |node: NodeId| {
+        machine(node).map_or(0, |host| leader_counts.get(host).copied().unwrap_or(0))
+    };
     let mut best: Option<(usize, ShardId, NodeId)> = None;
     for shard in topology.shards() {
         let now = count(leader_of(shard)?);

@@ -69,35 +69,35 @@ pub mod format;
 mod functions;
 pub mod health;
 mod id;
+mod leader_balance;
 mod leaders;
 pub mod migration;
 mod node;
 mod plan;
 mod routing;
 mod slot;
-mod leader_balance;
 #[cfg(test)]
 mod tests;
 mod text;
 mod topology;
 mod users;
 
-pub use change::{Change, ChangeOutcome, ChangeError};
+pub use change::{Change, ChangeError, ChangeOutcome};
 pub use codec::DecodeError;
 pub use departure::{DEPARTURES_MAX, Departure};
 pub use format::View;
 pub use functions::Functions;
-pub use id::{ParseIdError, ClusterId, Epoch, JobId, NodeId, ShardId, Term};
+pub use id::{ClusterId, Epoch, JobId, NodeId, ParseIdError, ShardId, Term};
+pub use leader_balance::next_leader_transfer;
 pub use leaders::LeaderHints;
 pub use migration::Migration;
-pub use node::{Address, AddressError, ParseEndpointTypeError, EndpointType, Node};
+pub use node::{Address, AddressError, EndpointType, Node, ParseEndpointTypeError};
 pub use plan::{
     Invitee, Plan, PlanError, PlanKey, PlanOptions, PlanWarning, PlannedShard, SHARD_MEMBERS_MAX,
     Secret, TOPOLOGY_VOTERS_MAX, choose_voters, even_slots, revise_voters,
 };
 pub use routing::{Down, Moved, Route, Routing};
 pub use slot::{InvalidSlot, SLOT_COUNT, Slot, SlotRange, key_slot};
-pub use leader_balance::next_leader_transfer;
 pub use text::ByteString;
 pub use topology::{FINISHED_JOBS_MAX, Shard, Topology};
 pub use users::{REMOVED_USERS_MAX, USERS_BYTES_MAX, UserChange, Users};

@@ -285,7 +285,8 @@ impl Migration {
                 if self.attempt.checked_add(1) != Some(attempt) {
                     return Err(InvalidTransition::WrongAttempt(self.attempt));
                 }
-                (self.attempt, self.carrier, self.reason) = (attempt, carrier, truncate_reason(reason));
+                (self.attempt, self.carrier, self.reason) =
+                    (attempt, carrier, truncate_reason(reason));
             }
             (Phase::Started, Step::Move { attempt, keys, bytes }) => {
                 if attempt != self.attempt || attempt == 0 {
@@ -334,8 +335,12 @@ impl Migration {
     /// means that this leader started the recorded attempt and knows what it has sent.
     pub fn source_action(&self, local: LocalSlotState, owns_attempt: bool) -> SourceAction {
         match (self.phase, local) {
-            (Phase::Started, LocalSlotState::Sealed(attempt)) if attempt < self.attempt => SourceAction::Unseal,
-            (Phase::Started, LocalSlotState::Sealed(attempt)) if attempt > self.attempt => SourceAction::Wait,
+            (Phase::Started, LocalSlotState::Sealed(attempt)) if attempt < self.attempt => {
+                SourceAction::Unseal
+            }
+            (Phase::Started, LocalSlotState::Sealed(attempt)) if attempt > self.attempt => {
+                SourceAction::Wait
+            }
             (Phase::Started, _) if owns_attempt => SourceAction::Continue,
             (Phase::Started, _) => SourceAction::Begin,
             (Phase::Moved, LocalSlotState::Sealed(_)) => SourceAction::Drop,
@@ -348,8 +353,12 @@ impl Migration {
     /// Returns the target leader's next action, given the state in its shard's log.
     pub fn target_action(&self, local: LocalSlotState) -> TargetAction {
         match (self.phase, local) {
-            (Phase::Started, LocalSlotState::Staged(attempt)) if attempt == self.attempt => TargetAction::Receive,
-            (Phase::Started, LocalSlotState::Staged(attempt)) if attempt > self.attempt => TargetAction::Wait,
+            (Phase::Started, LocalSlotState::Staged(attempt)) if attempt == self.attempt => {
+                TargetAction::Receive
+            }
+            (Phase::Started, LocalSlotState::Staged(attempt)) if attempt > self.attempt => {
+                TargetAction::Wait
+            }
             (Phase::Started, _) if self.attempt == 0 => TargetAction::Wait,
             (Phase::Started, _) => TargetAction::Stage,
             (Phase::Moved, LocalSlotState::Staged(_)) => TargetAction::Serve,

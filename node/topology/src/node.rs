@@ -171,7 +171,9 @@ impl fmt::Display for AddressError {
             Self::BadHostname => {
                 "Hostnames may only contain alphanumeric characters, hyphens or dots"
             }
-            Self::BadZone => "a zone must be 1 to 64 visible ASCII characters, excluding ',' and '@'",
+            Self::BadZone => {
+                "a zone must be 1 to 64 visible ASCII characters, excluding ',' and '@'"
+            }
             Self::BadPort => "port and tls_port are the same, or both 0",
             Self::BadBusPort => "bus_port must not be 0 or equal to a client port",
         })

@@ -12,7 +12,9 @@
 use std::hash::{BuildHasherDefault, DefaultHasher};
 
 use indexmap::IndexSet;
-use quoris_topology::migration::{LocalSlotState, MigrationSpec, Phase, Side, SourceAction, Step, TargetAction};
+use quoris_topology::migration::{
+    LocalSlotState, MigrationSpec, Phase, Side, SourceAction, Step, TargetAction,
+};
 use quoris_topology::{JobId, Migration, ShardId};
 
 /// A deliberate protocol bug that the model check must detect.
@@ -133,7 +135,8 @@ impl Model {
         let order = MigrationSpec { id: JobId::new([3; 20]), slots: Vec::new(), from, to };
         let job = Migration::new(&order, Vec::new(), 0);
         let leader = Sender { name: 1, view: job.clone(), export: None };
-        let source = Source { mark: LocalSlotState::None, is_dropped: false, leader, deposed: None };
+        let source =
+            Source { mark: LocalSlotState::None, is_dropped: false, leader, deposed: None };
         let (mark, value, view) = (LocalSlotState::None, Vec::new(), job.clone());
         let target = Target { mark, serves: false, value, last_chunk: None, view };
         Model { budget, job, proposals: Vec::new(), written: 1, source, target }
@@ -457,7 +460,9 @@ const fn budget_of(writes: u8, leaders: (u8, u8), breaks: u8, cancels: u8) -> Bu
 
 #[test]
 fn migration_is_safe_and_live_in_every_interleaving() {
-    for budget in [budget_of(1, (1, 0), 0, 0), budget_of(1, (0, 1), 1, 1), budget_of(0, (1, 0), 0, 1)] {
+    for budget in
+        [budget_of(1, (1, 0), 0, 0), budget_of(1, (0, 1), 1, 1), budget_of(0, (1, 0), 0, 1)]
+    {
         let visited = explore(budget, None).unwrap_or_else(|error| panic!("{budget:?}: {error}"));
         println!("{visited} states with {budget:?}");
         assert!(visited > 1000, "{budget:?} reaches only {visited} states");

@@ -6,9 +6,9 @@ use std::rc::Rc;
 
 use super::network::for_each_link;
 use super::{Fault, pick_index};
-use crate::random::Random;
 use crate::harness::Harness;
 use crate::profile::ClusterSpec;
+use crate::random::Random;
 
 /// The maximum offset of a skewed clock in either direction, in milliseconds.
 const SKEW_MAX_MS: u64 = 3_000;
@@ -87,7 +87,10 @@ struct Jump {
 struct Skew(Vec<i64>);
 
 pub fn jump(random: &mut Random, spec: ClusterSpec) -> Rc<dyn Fault> {
-    Rc::new(Jump { node: pick_index(random, spec.nodes()), by_ms: signed_offset(random, JUMP_MAX_MS) })
+    Rc::new(Jump {
+        node: pick_index(random, spec.nodes()),
+        by_ms: signed_offset(random, JUMP_MAX_MS),
+    })
 }
 
 pub fn skew(random: &mut Random, spec: ClusterSpec) -> Rc<dyn Fault> {

@@ -3,9 +3,9 @@
 use std::rc::Rc;
 
 use super::{Fault, pick_index, pick_nodes};
-use crate::random::Random;
 use crate::harness::Harness;
 use crate::profile::ClusterSpec;
+use crate::random::Random;
 
 /// These nodes lose power simultaneously.
 #[derive(Debug)]

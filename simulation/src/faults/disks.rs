@@ -9,9 +9,9 @@ use std::time::Duration;
 use quoris_storage::disk::Fault as DiskFault;
 
 use super::{Fault, pick_index, pick_nodes};
-use crate::random::Random;
 use crate::harness::Harness;
 use crate::profile::ClusterSpec;
+use crate::random::Random;
 
 /// The kind of disk operation that fails.
 #[derive(Clone, Copy, Debug)]
@@ -51,7 +51,12 @@ struct BitFlip {
 }
 
 pub fn failing(random: &mut Random, spec: ClusterSpec) -> Rc<dyn Fault> {
-    let operation = *random.choose(&[DiskOperation::Write, DiskOperation::Sync, DiskOperation::Sync, DiskOperation::Metadata]);
+    let operation = *random.choose(&[
+        DiskOperation::Write,
+        DiskOperation::Sync,
+        DiskOperation::Sync,
+        DiskOperation::Metadata,
+    ]);
     let error = *random.choose(&[DiskFault::Io, DiskFault::NoSpace]);
     let count = *random.choose(&[1, 2, u32::MAX]);
     Rc::new(Failing { node: pick_index(random, spec.nodes()), operation, error, count })

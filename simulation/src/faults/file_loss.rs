@@ -13,10 +13,10 @@ use quoris_storage::{Disk, MemoryDisk, OpenMode, read_file};
 use tokio::time::sleep;
 
 use super::{Fault, pick_index};
-use crate::random::Random;
-use crate::harness::{Operator, Harness};
-use crate::profile::ClusterSpec;
+use crate::harness::{Harness, Operator};
 use crate::nodes::{BUS_PORT, PORT};
+use crate::profile::ClusterSpec;
+use crate::random::Random;
 
 const DATA: &str = "/data";
 const RETRY: Duration = Duration::from_millis(200);
@@ -91,7 +91,8 @@ impl Fault for Loss {
         harness.nodes.restart_all(&mut harness.sim);
         // The only intact copy stays down until the next fault.
         harness.nodes.crash(&mut harness.sim, (victim + 2) % 3);
-        harness.spawn_operator(async move |operator| replace_if_wiped(&operator, victim, &id).await);
+        harness
+            .spawn_operator(async move |operator| replace_if_wiped(&operator, victim, &id).await);
     }
 }
 

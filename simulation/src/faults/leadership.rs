@@ -3,9 +3,9 @@
 use std::rc::Rc;
 
 use super::{Fault, pick_index};
-use crate::random::Random;
 use crate::harness::Harness;
 use crate::profile::ClusterSpec;
+use crate::random::Random;
 
 /// Asks node `to` to become the leader of its shard.
 #[derive(Debug)]
@@ -15,7 +15,10 @@ struct TransferLeadership {
 }
 
 pub fn transfer(random: &mut Random, spec: ClusterSpec) -> Rc<dyn Fault> {
-    Rc::new(TransferLeadership { to: pick_index(random, spec.nodes()), is_forced: random.percent(30) })
+    Rc::new(TransferLeadership {
+        to: pick_index(random, spec.nodes()),
+        is_forced: random.percent(30),
+    })
 }
 
 impl Fault for TransferLeadership {

@@ -5,10 +5,10 @@ use std::rc::Rc;
 use quoris_resp::Reply;
 
 use super::{Fault, pick_index};
-use crate::random::Random;
-use crate::harness::{Operator, Harness};
-use crate::profile::ClusterSpec;
+use crate::harness::{Harness, Operator};
 use crate::nodes::{BUS_PORT, PORT};
+use crate::profile::ClusterSpec;
+use crate::random::Random;
 
 /// Adds a spare node to a shard.
 #[derive(Debug)]

@@ -5,9 +5,9 @@ use std::rc::Rc;
 use quoris_topology::{SLOT_COUNT, Slot, Topology};
 
 use super::Fault;
-use crate::random::Random;
 use crate::harness::Harness;
 use crate::profile::ClusterSpec;
+use crate::random::Random;
 
 /// Migrates the eligible slots in `first..=last` to shard `to`.
 #[derive(Debug)]

@@ -5,23 +5,23 @@
 //! too.
 
 pub mod clocks;
+pub mod crashes;
 pub mod disks;
-pub mod leadership;
-pub mod network;
 pub mod file_loss;
+pub mod leadership;
 pub mod membership;
 pub mod migrations;
-pub mod crashes;
-pub mod upgrades;
+pub mod network;
 pub mod snapshots;
+pub mod upgrades;
 
 use std::fmt::Debug;
 use std::rc::Rc;
 use std::time::Duration;
 
-use crate::random::Random;
 use crate::harness::Harness;
 use crate::profile::{ClusterSpec, FaultProfile};
+use crate::random::Random;
 
 /// A fault or operator action applied to the cluster.
 pub trait Fault: Debug {
@@ -43,7 +43,11 @@ pub type Schedule = Vec<(Duration, FaultEvent)>;
 
 /// Generates a schedule of `count` lasting faults, with instantaneous events between and during
 /// them.
-pub fn schedule(random: &mut Random, (profile, spec): (FaultProfile, ClusterSpec), count: usize) -> Schedule {
+pub fn schedule(
+    random: &mut Random,
+    (profile, spec): (FaultProfile, ClusterSpec),
+    count: usize,
+) -> Schedule {
     let mut schedule = Schedule::new();
     for _ in 0..count {
         let fault = profile.random_fault(random, spec);
@@ -88,17 +92,35 @@ mod tests {
 
     #[test]
     fn schedule_is_determined_by_seed() {
-        assert_eq!(describe_schedule(1, FaultProfile::Outages), describe_schedule(1, FaultProfile::Outages));
-        assert_ne!(describe_schedule(1, FaultProfile::Outages), describe_schedule(2, FaultProfile::Outages));
+        assert_eq!(
+            describe_schedule(1, FaultProfile::Outages),
+            describe_schedule(1, FaultProfile::Outages)
+        );
+        assert_ne!(
+            describe_schedule(1, FaultProfile::Outages),
+            describe_schedule(2, FaultProfile::Outages)
+        );
     }
 
     #[test]
     fn every_fault_kind_is_scheduled_by_some_seed() {
         let wanted: &[(FaultProfile, &[&str])] = &[
-            (FaultProfile::Outages, &["Crash([0])", "Crash([0, 1])", "Crash([0, 1, 2])", "CrashLeader"]),
-            (FaultProfile::Outages, &["Kill", "Partition", "Delay", "Snapshot", "TransferLeadership"]),
-            (FaultProfile::Storage, &["Write", "Sync", "Metadata", "Full", "Slow", "BitFlip", "NoSpace"]),
-            (FaultProfile::Moves, &["Start", "Cancel", "Pause", "CrashLeader", "TransferLeadership"]),
+            (
+                FaultProfile::Outages,
+                &["Crash([0])", "Crash([0, 1])", "Crash([0, 1, 2])", "CrashLeader"],
+            ),
+            (
+                FaultProfile::Outages,
+                &["Kill", "Partition", "Delay", "Snapshot", "TransferLeadership"],
+            ),
+            (
+                FaultProfile::Storage,
+                &["Write", "Sync", "Metadata", "Full", "Slow", "BitFlip", "NoSpace"],
+            ),
+            (
+                FaultProfile::Moves,
+                &["Start", "Cancel", "Pause", "CrashLeader", "TransferLeadership"],
+            ),
             (FaultProfile::Members, &["Add", "Remove", "CrashLeader"]),
             (FaultProfile::Clocks, &["Jump", "Skew", "ChangeTimeouts", "IsolateLeader"]),
             (FaultProfile::Upgrades, &["Upgrade", "Start", "CrashLeader"]),

@@ -5,9 +5,9 @@ use std::rc::Rc;
 use turmoil::Sim;
 
 use super::{Fault, pick_nodes};
-use crate::random::Random;
 use crate::harness::Harness;
 use crate::profile::ClusterSpec;
+use crate::random::Random;
 
 /// Drops packets between these nodes and the others.
 #[derive(Debug)]
@@ -51,7 +51,11 @@ impl Fault for Delay {
 }
 
 /// Applies `action` to every link between `side` and the other nodes.
-pub(super) fn for_each_link(harness: &mut Harness, side: &[usize], action: impl Fn(&Sim<'static>, &str, &str)) {
+pub(super) fn for_each_link(
+    harness: &mut Harness,
+    side: &[usize],
+    action: impl Fn(&Sim<'static>, &str, &str),
+) {
     let names = harness.nodes.names();
     for one in side {
         for other in (0..names.len()).filter(|other| !side.contains(other)) {

@@ -4,9 +4,9 @@
 use std::rc::Rc;
 
 use super::{Fault, pick_nodes};
-use crate::random::Random;
 use crate::harness::Harness;
 use crate::profile::ClusterSpec;
+use crate::random::Random;
 
 /// Triggers a snapshot on each of these nodes that is running.
 #[derive(Debug)]

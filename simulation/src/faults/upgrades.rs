@@ -3,9 +3,9 @@
 use std::rc::Rc;
 
 use super::{Fault, pick_index};
-use crate::random::Random;
 use crate::harness::Harness;
 use crate::profile::ClusterSpec;
+use crate::random::Random;
 
 /// Restarts this node with the latest engine version.
 #[derive(Debug)]

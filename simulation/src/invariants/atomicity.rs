@@ -4,7 +4,7 @@
 //! Source: the anomalies G1b (intermediate reads) and G-single (read skew) of Adya, "Weak
 //! Consistency", MIT 1999, as lists show them in Kingsbury and Alvaro, "Elle", VLDB 2020.
 
-use crate::history::{Operation, Completion};
+use crate::history::{Completion, Operation};
 
 /// Checks every completed operation.
 ///
@@ -35,7 +35,14 @@ mod tests {
 
     fn history_with(completion: Completion) -> [Operation; 1] {
         let (client, key) = (0, "pair".into());
-        [Operation { client, key, invocation: Invocation::ReadLists, called: 1, returned: 2, completion }]
+        [Operation {
+            client,
+            key,
+            invocation: Invocation::ReadLists,
+            called: 1,
+            returned: 2,
+            completion,
+        }]
     }
 
     #[test]

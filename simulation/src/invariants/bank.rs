@@ -5,7 +5,7 @@
 //! Isolation Levels", SIGMOD 1995; the bank test of Jepsen.
 
 use super::by_key;
-use crate::history::{Invocation, Operation, Completion};
+use crate::history::{Completion, Invocation, Operation};
 use crate::workload::bank::OVERDRAFT_MAX;
 
 /// Checks every read of the balances.
@@ -25,7 +25,8 @@ pub fn check(history: &[Operation]) -> Result<(), String> {
             last = Some((operation.called, balances));
         }
         if let Some((called, balances)) = last {
-            check_final_balances(&operations, called, balances).map_err(|what| format!("{bank}: {what}"))?;
+            check_final_balances(&operations, called, balances)
+                .map_err(|what| format!("{bank}: {what}"))?;
         }
     }
     Ok(())
@@ -33,7 +34,11 @@ pub fn check(history: &[Operation]) -> Result<(), String> {
 
 /// Checks that each final balance lies within the range allowed by the acknowledged transfers plus
 /// any subset of the indeterminate ones.
-fn check_final_balances(operations: &[&Operation], called: u64, balances: &[i64]) -> Result<(), String> {
+fn check_final_balances(
+    operations: &[&Operation],
+    called: u64,
+    balances: &[i64],
+) -> Result<(), String> {
     for (account, balance) in balances.iter().enumerate() {
         let (mut least, mut most) = (0, 0);
         for operation in operations {
@@ -73,7 +78,8 @@ mod tests {
     }
 
     fn read(balances: &[i64]) -> Operation {
-        let (invocation, completion) = (Invocation::ReadAccounts, Completion::Balances(balances.to_vec()));
+        let (invocation, completion) =
+            (Invocation::ReadAccounts, Completion::Balances(balances.to_vec()));
         Operation { client: 0, key: "bank".into(), invocation, called: 3, returned: 4, completion }
     }
 
@@ -99,6 +105,8 @@ mod tests {
     #[test]
     fn detects_excessive_overdraft() {
         let too_much = OVERDRAFT_MAX + 1;
-        assert!(check(&[transfer(too_much, Completion::Ok), read(&[-too_much, too_much])]).is_err());
+        assert!(
+            check(&[transfer(too_much, Completion::Ok), read(&[-too_much, too_much])]).is_err()
+        );
     }
 }

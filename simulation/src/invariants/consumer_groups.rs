@@ -13,7 +13,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::by_key;
-use crate::history::{Invocation, Operation, Completion};
+use crate::history::{Completion, Invocation, Operation};
 
 /// Checks every stream. Its consumer group must have been drained by the end of the history.
 ///
@@ -69,7 +69,10 @@ fn record<'a>(operation: &'a Operation, entries: &mut BTreeMap<u64, EntryHistory
         (Invocation::Deliver { at_ms }, Completion::Delivered { values, at_ms: until_ms }) => {
             take(values, None, *at_ms, *until_ms);
         }
-        (Invocation::Claim { idle_ms, at_ms }, Completion::Delivered { values, at_ms: until_ms }) => {
+        (
+            Invocation::Claim { idle_ms, at_ms },
+            Completion::Delivered { values, at_ms: until_ms },
+        ) => {
             take(values, Some(*idle_ms), *at_ms, *until_ms);
         }
         (Invocation::Acknowledge(value), _) => {
@@ -111,7 +114,9 @@ fn check_deliveries(deliveries: &[Delivery<'_>]) -> Result<(), String> {
             let least_ms = [one.idle_ms, other.idle_ms].into_iter().flatten().min();
             if least_ms.is_some_and(|least_ms| apart_ms < least_ms) {
                 let [one, other] = [one, other].map(|delivery| delivery.operation);
-                return Err(format!("was claimed before its idle time elapsed: {one:?}, {other:?}"));
+                return Err(format!(
+                    "was claimed before its idle time elapsed: {one:?}, {other:?}"
+                ));
             }
         }
     }
@@ -129,7 +134,8 @@ fn check_acknowledgements(entry: &EntryHistory<'_>) -> Result<(), String> {
         return Err("was never acknowledged".into());
     }
     for done in acknowledgements.filter(|op| matches!(op.completion, Completion::Acknowledged(_))) {
-        let again = entry.deliveries.iter().find(|delivery| done.returned < delivery.operation.called);
+        let again =
+            entry.deliveries.iter().find(|delivery| done.returned < delivery.operation.called);
         if let Some(again) = again {
             return Err(format!("was redelivered after {done:?}: {:?}", again.operation));
         }
@@ -142,7 +148,14 @@ mod tests {
     use super::*;
 
     fn step(called: u64, invocation: Invocation, completion: Completion) -> Operation {
-        Operation { client: 0, key: "s".into(), invocation, called, returned: called + 1, completion }
+        Operation {
+            client: 0,
+            key: "s".into(),
+            invocation,
+            called,
+            returned: called + 1,
+            completion,
+        }
     }
 
     fn add() -> Operation {
@@ -207,7 +220,10 @@ mod tests {
 
     #[test]
     fn detects_entry_that_is_never_acknowledged() {
-        assert!(check(&[add(), step(3, Invocation::Deliver { at_ms: 1 }, Completion::Unknown)]).is_err());
+        assert!(
+            check(&[add(), step(3, Invocation::Deliver { at_ms: 1 }, Completion::Unknown)])
+                .is_err()
+        );
         assert!(check(&[add(), deliver(3, 10), acknowledge(5, AGAIN)]).is_err());
         assert!(check(&[add(), deliver(3, 10), acknowledge(5, Completion::Unknown)]).is_ok());
     }
@@ -219,7 +235,10 @@ mod tests {
             let consumers = consumers.iter().map(|ids| texts(ids)).collect();
             let completion = Completion::Pending { group: texts(group), consumers };
             let empty = Completion::Delivered { values: Vec::new(), at_ms: 1 };
-            check(&[step(1, Invocation::Deliver { at_ms: 1 }, empty), step(3, Invocation::ReadPending, completion)])
+            check(&[
+                step(1, Invocation::Deliver { at_ms: 1 }, empty),
+                step(3, Invocation::ReadPending, completion),
+            ])
         };
         assert!(shown(&["1-0", "2-0"], &[&["2-0"], &["1-0"]]).is_ok());
         assert!(shown(&["1-0", "2-0"], &[&["2-0", "1-0"], &["1-0"]]).is_err());

@@ -13,7 +13,7 @@
 use std::collections::BTreeSet;
 
 use super::by_key;
-use crate::history::{Invocation, Operation, Completion};
+use crate::history::{Completion, Invocation, Operation};
 
 /// Checks every register.
 ///
@@ -76,8 +76,12 @@ impl Step {
         let write = |value, may_expire| Effect::Write(Register { value: Some(value), may_expire });
         let certain = operation.completion != Completion::Unknown;
         let effect = match (&operation.invocation, &operation.completion) {
-            (Invocation::Write(value), Completion::Ok | Completion::Unknown) => write(*value, false),
-            (Invocation::WriteExpiring(value), Completion::Ok | Completion::Unknown) => write(*value, true),
+            (Invocation::Write(value), Completion::Ok | Completion::Unknown) => {
+                write(*value, false)
+            }
+            (Invocation::WriteExpiring(value), Completion::Ok | Completion::Unknown) => {
+                write(*value, true)
+            }
             (Invocation::Expire, Completion::Found(true) | Completion::Unknown) => Effect::Expire,
             (Invocation::Expire, Completion::Found(false)) => Effect::Read(None),
             (Invocation::Read, Completion::Value(value)) => Effect::Read(*value),
@@ -97,7 +101,12 @@ fn is_linearizable(steps: &[Step]) -> bool {
     search(steps, &mut linearized, Register::default(), &mut Visited::default())
 }
 
-fn search(steps: &[Step], linearized: &mut Linearized, value: Register, visited: &mut Visited) -> bool {
+fn search(
+    steps: &[Step],
+    linearized: &mut Linearized,
+    value: Register,
+    visited: &mut Visited,
+) -> bool {
     let open = |at: &usize| linearized[at / 64] & (1 << (at % 64)) == 0;
     let left: Vec<usize> = (0..steps.len()).filter(open).collect();
     if left.iter().all(|at| !steps[*at].certain) {
@@ -124,7 +133,12 @@ fn search(steps: &[Step], linearized: &mut Linearized, value: Register, visited:
 mod tests {
     use super::*;
 
-    fn step(called: u64, returned: u64, invocation: Invocation, completion: Completion) -> Operation {
+    fn step(
+        called: u64,
+        returned: u64,
+        invocation: Invocation,
+        completion: Completion,
+    ) -> Operation {
         Operation { client: 0, key: "r".into(), invocation, called, returned, completion }
     }
 

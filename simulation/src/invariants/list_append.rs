@@ -10,7 +10,7 @@
 //! single list.
 
 use super::by_key;
-use crate::history::{Invocation, Operation, Completion};
+use crate::history::{Completion, Invocation, Operation};
 
 /// Checks every list.
 ///
@@ -55,11 +55,14 @@ fn check_append(
 ) -> Result<(), String> {
     let seen = elements.iter().filter(|seen| *seen == value).count();
     match (&append.completion, seen) {
-        (Completion::Lengths(lengths), 1) if elements.get(lengths[0] as usize - 1) == Some(value) => {}
+        (Completion::Lengths(lengths), 1)
+            if elements.get(lengths[0] as usize - 1) == Some(value) => {}
         (Completion::Ok, 1) | (Completion::Unknown, 0 | 1) | (Completion::Refused, 0) => {}
         (Completion::Lengths(_), 0) if append.returned > read_at => {}
         (completion, seen) => {
-            return Err(format!("append of {value} completed as {completion:?} but appears {seen} times"));
+            return Err(format!(
+                "append of {value} completed as {completion:?} but appears {seen} times"
+            ));
         }
     }
     Ok(())
@@ -86,7 +89,10 @@ fn check_read(
     reads: &[(&Operation, &[u64])],
 ) -> Result<(), String> {
     if !elements.starts_with(seen) {
-        return Err(format!("the read of client {} is not a prefix of the final list", read.client));
+        return Err(format!(
+            "the read of client {} is not a prefix of the final list",
+            read.client
+        ));
     }
     let appended = appends.iter().filter_map(|(_, append)| match &append.completion {
         Completion::Lengths(lengths) => Some((*append, lengths[0] as usize)),
@@ -110,7 +116,14 @@ mod tests {
     use super::*;
 
     fn append(called: u64, returned: u64, value: u64, completion: Completion) -> Operation {
-        Operation { client: 0, key: "l".into(), invocation: Invocation::Append(value), called, returned, completion }
+        Operation {
+            client: 0,
+            key: "l".into(),
+            invocation: Invocation::Append(value),
+            called,
+            returned,
+            completion,
+        }
     }
 
     fn at(length: u64) -> Completion {

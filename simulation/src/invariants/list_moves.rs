@@ -11,7 +11,7 @@
 use std::collections::BTreeMap;
 
 use super::by_key;
-use crate::history::{Invocation, Operation, Completion};
+use crate::history::{Completion, Invocation, Operation};
 
 /// Checks every chain.
 ///
@@ -66,7 +66,14 @@ mod tests {
     use super::*;
 
     fn step(called: u64, invocation: Invocation, completion: Completion) -> Operation {
-        Operation { client: 0, key: "chain".into(), invocation, called, returned: called + 1, completion }
+        Operation {
+            client: 0,
+            key: "chain".into(),
+            invocation,
+            called,
+            returned: called + 1,
+            completion,
+        }
     }
 
     fn moved(called: u64, from: usize, value: u64) -> Operation {

@@ -1,15 +1,15 @@
 //! Invariant checkers: one module per invariant, each citing its source in the literature.
 
-pub mod list_append;
-pub mod consumer_groups;
-pub mod mutual_exclusion;
-pub mod bank;
-pub mod list_moves;
-pub mod slot_ownership;
-pub mod queues;
-pub mod linearizability;
-pub mod replica_equality;
 pub mod atomicity;
+pub mod bank;
+pub mod consumer_groups;
+pub mod linearizability;
+pub mod list_append;
+pub mod list_moves;
+pub mod mutual_exclusion;
+pub mod queues;
+pub mod replica_equality;
+pub mod slot_ownership;
 
 use crate::history::Operation;
 

@@ -9,7 +9,7 @@
 //! distributed locking", 2016.
 
 use super::by_key;
-use crate::history::{Invocation, Operation, Completion};
+use crate::history::{Completion, Invocation, Operation};
 
 /// Checks every lock and every fencing counter.
 ///
@@ -89,7 +89,14 @@ mod tests {
     use super::*;
 
     fn step(called: u64, invocation: Invocation, completion: Completion) -> Operation {
-        Operation { client: 0, key: "lock".into(), invocation, called, returned: called + 1, completion }
+        Operation {
+            client: 0,
+            key: "lock".into(),
+            invocation,
+            called,
+            returned: called + 1,
+            completion,
+        }
     }
 
     fn held(token: u64, from_ms: u64, until_ms: u64) -> Operation {
@@ -116,7 +123,9 @@ mod tests {
 
     #[test]
     fn detects_decreasing_or_duplicate_fencing_tokens() {
-        let draw = |called, number| step(called, Invocation::NextFencingToken, Completion::FencingToken(number));
+        let draw = |called, number| {
+            step(called, Invocation::NextFencingToken, Completion::FencingToken(number))
+        };
         assert!(check(&[draw(1, 1), draw(3, 2)]).is_ok());
         assert!(check(&[draw(1, 2), draw(3, 1)]).is_err());
         assert!(check(&[draw(1, 1), draw(1, 1)]).is_err());

@@ -10,7 +10,7 @@
 use std::collections::BTreeMap;
 
 use super::by_key;
-use crate::history::{Invocation, Operation, Completion};
+use crate::history::{Completion, Invocation, Operation};
 
 /// The time within which a node detects a disconnect, in milliseconds. It only has to exceed the
 /// packet latency, because clients are never partitioned.
@@ -63,7 +63,9 @@ fn check_queues(operations: &[&Operation]) -> Result<(), String> {
 
 /// Checks that each missing item can be matched with a distinct pop of unknown outcome.
 fn check_losses(operations: &[&Operation], items: &BTreeMap<u64, Item<'_>>) -> Result<(), String> {
-    let is_lost = |(_, item): &(&u64, &Item<'_>)| item.push.completion == Completion::Ok && item.pop.is_none();
+    let is_lost = |(_, item): &(&u64, &Item<'_>)| {
+        item.push.completion == Completion::Ok && item.pop.is_none()
+    };
     let mut lost: Vec<(u64, u64)> =
         items.iter().filter(is_lost).map(|(value, item)| (item.at_ms, *value)).collect();
     lost.sort_unstable();
@@ -76,7 +78,8 @@ fn check_losses(operations: &[&Operation], items: &BTreeMap<u64, Item<'_>>) -> R
         })
         .collect();
     for (later, (pushed_ms, value)) in lost.iter().rev().enumerate() {
-        let may_have_popped = unknown_pop_deadlines.iter().filter(|until_ms| *until_ms >= pushed_ms).count();
+        let may_have_popped =
+            unknown_pop_deadlines.iter().filter(|until_ms| *until_ms >= pushed_ms).count();
         if may_have_popped <= later {
             let lost: Vec<u64> = lost.iter().map(|(_, value)| *value).collect();
             return Err(format!(

@@ -4,8 +4,8 @@
 use quoris_resp::Reply;
 
 use super::{Context, completion_of};
-use crate::client::{Outcome, Client};
-use crate::history::{Invocation, Completion};
+use crate::client::{Client, Outcome};
+use crate::history::{Completion, Invocation};
 
 /// The hash tag of all accounts, and their key in the history.
 const BANK: &str = "{bank}";
@@ -48,7 +48,8 @@ async fn transfer(context: &mut Context, client: &mut Client) {
     let pending = context.call(BANK, Invocation::Transfer { from, to, amount });
     let [left, more] = [left.to_string(), more.to_string()];
     let outcome = client.exec(&[&["SET", &source, &left], &["SET", &target, &more]]).await;
-    let done = |reply: &Reply| if *reply == Reply::Null { Completion::Refused } else { Completion::Ok };
+    let done =
+        |reply: &Reply| if *reply == Reply::Null { Completion::Refused } else { Completion::Ok };
     context.history.complete(&pending, completion_of(outcome, done));
 }
 

@@ -5,8 +5,8 @@ use std::time::Duration;
 use quoris_resp::Reply;
 
 use super::register::value;
-use super::{Context, now_ms, completion_of};
-use crate::history::{Invocation, Completion};
+use super::{Context, completion_of, now_ms};
+use crate::history::{Completion, Invocation};
 
 /// All clients move to a new register this often, which keeps each history short enough to search.
 const GENERATION_MS: u64 = 400;
@@ -37,10 +37,13 @@ async fn write(context: &mut Context) {
             _ => (Invocation::Expire, vec!["PEXPIRE", &key, &ttl_ms]),
         };
         let pending = context.call(&key, invocation);
-        let completion = completion_of(client.request_with_timeout(&args, WRITE_TIMEOUT).await, |reply| match reply {
-            Reply::Integer(found) => Completion::Found(*found == 1),
-            _ => Completion::Ok,
-        });
+        let completion =
+            completion_of(client.request_with_timeout(&args, WRITE_TIMEOUT).await, |reply| {
+                match reply {
+                    Reply::Integer(found) => Completion::Found(*found == 1),
+                    _ => Completion::Ok,
+                }
+            });
         context.history.complete(&pending, completion);
         context.pause().await;
     }

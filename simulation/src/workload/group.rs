@@ -3,9 +3,9 @@
 
 use quoris_resp::Reply;
 
-use super::{Context, now_ms, parse_number, completion_of};
-use crate::client::{Outcome, Client};
-use crate::history::{Invocation, Completion};
+use super::{Context, completion_of, now_ms, parse_number};
+use crate::client::{Client, Outcome};
+use crate::history::{Completion, Invocation};
 
 const STREAM: &str = "stream:0";
 const GROUP: &str = "group";
@@ -153,8 +153,9 @@ async fn read_all(context: &mut Context, client: &mut Client) -> bool {
     let pending = context.call(STREAM, Invocation::ReadLists);
     let outcome = client.request(&["XRANGE", STREAM, "-", "+"]).await;
     let is_read = matches!(outcome, Outcome::Reply(_));
-    let values =
-        |reply: &Reply| Completion::Lists(vec![entries(reply).iter().map(|entry| entry.value).collect()]);
+    let values = |reply: &Reply| {
+        Completion::Lists(vec![entries(reply).iter().map(|entry| entry.value).collect()])
+    };
     context.history.complete(&pending, completion_of(outcome, values));
     is_read
 }

@@ -3,9 +3,9 @@
 
 use quoris_resp::Reply;
 
-use super::{Context, now_ms, completion_of};
-use crate::client::{Outcome, Client};
-use crate::history::{Invocation, Completion};
+use super::{Context, completion_of, now_ms};
+use crate::client::{Client, Outcome};
+use crate::history::{Completion, Invocation};
 
 const LOCKS: u64 = 2;
 /// The TTL of a lock, in milliseconds.

@@ -17,10 +17,10 @@ use std::rc::Rc;
 use clap::ValueEnum;
 use quoris_resp::Reply;
 
-use crate::client::{Outcome, Client};
-use crate::history::{Invocation, History, PendingOperation, Completion};
-use crate::random::Random;
+use crate::client::{Client, Outcome};
+use crate::history::{Completion, History, Invocation, PendingOperation};
 use crate::nodes::SeedNodes;
+use crate::random::Random;
 
 /// A pattern of client operations.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]

@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use quoris_resp::Reply;
 
-use super::{Context, now_ms, parse_number, completion_of};
-use crate::client::{Outcome, Client};
-use crate::history::{Invocation, Completion};
+use super::{Context, completion_of, now_ms, parse_number};
+use crate::client::{Client, Outcome};
+use crate::history::{Completion, Invocation};
 
 /// The hash tag of all queues, and their key in the history.
 const QUEUES: &str = "{queue}";
@@ -76,7 +76,10 @@ async fn consume(context: &mut Context) {
                 let words = ["BLPOP", "{queue}:1", "{queue}:2", &seconds];
                 pop(context, &mut client, &words, client_timeout).await
             }
-            _ => pop(context, &mut client, &[words.blocking_pop, &name, &seconds], client_timeout).await,
+            _ => {
+                pop(context, &mut client, &[words.blocking_pop, &name, &seconds], client_timeout)
+                    .await
+            }
         };
     }
 }

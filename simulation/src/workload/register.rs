@@ -2,8 +2,8 @@
 
 use quoris_resp::Reply;
 
-use super::{Context, parse_number, completion_of};
-use crate::history::{Invocation, Completion};
+use super::{Context, completion_of, parse_number};
+use crate::history::{Completion, Invocation};
 
 /// The number of shared registers. It is small, so that clients contend.
 const REGISTERS: u64 = 6;

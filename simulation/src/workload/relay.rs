@@ -8,9 +8,9 @@ use std::time::Duration;
 
 use quoris_resp::Reply;
 
-use super::{Context, parse_list, parse_number, completion_of};
-use crate::client::{Outcome, Client};
-use crate::history::{Invocation, Completion};
+use super::{Context, completion_of, parse_list, parse_number};
+use crate::client::{Client, Outcome};
+use crate::history::{Completion, Invocation};
 
 /// The hash tag of the chain's lists, and their key in the history.
 const CHAIN: &str = "{relay}";
@@ -75,14 +75,19 @@ async fn read(context: &mut Context, client: &mut Client) -> bool {
     let pending = context.call(CHAIN, Invocation::ReadLists);
     let outcome = client.request(&["LRANGE", &name(LISTS - 1), "0", "-1"]).await;
     let is_read = matches!(outcome, Outcome::Reply(_));
-    context.history.complete(&pending, completion_of(outcome, |reply| Completion::Lists(vec![parse_list(reply)])));
+    context.history.complete(
+        &pending,
+        completion_of(outcome, |reply| Completion::Lists(vec![parse_list(reply)])),
+    );
     is_read
 }
 
 fn moved(from: usize, reply: &Reply) -> Completion {
     match reply {
         Reply::Null => Completion::Popped(None),
-        item => Completion::Popped(Some((from, parse_number(item).expect("only numbers are pushed")))),
+        item => {
+            Completion::Popped(Some((from, parse_number(item).expect("only numbers are pushed"))))
+        }
     }
 }
 

@@ -8,9 +8,9 @@ use std::collections::BTreeSet;
 
 use quoris_resp::Reply;
 
-use super::{Context, parse_lengths, parse_list, completion_of};
-use crate::client::{Outcome, Client};
-use crate::history::{Invocation, Completion};
+use super::{Context, completion_of, parse_lengths, parse_list};
+use crate::client::{Client, Outcome};
+use crate::history::{Completion, Invocation};
 
 const PAIRS: u64 = 2;
 /// Appends to both lists, increments a counter, and stores a random number that must be equal on

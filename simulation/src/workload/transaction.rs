@@ -2,9 +2,9 @@
 
 use quoris_resp::Reply;
 
-use super::{Context, parse_lengths, parse_list, completion_of};
-use crate::client::{Outcome, Client};
-use crate::history::{Invocation, Completion};
+use super::{Context, completion_of, parse_lengths, parse_list};
+use crate::client::{Client, Outcome};
+use crate::history::{Completion, Invocation};
 
 const PAIRS: u64 = 2;
 

@@ -11,7 +11,8 @@ use crate::load::Measurement;
 
 /// Pushes and pops one item at a time for one round.
 pub fn run(address: SocketAddr, round: Duration) -> Result<Measurement> {
-    let (mut pushing, mut waiting) = (RespConnection::connect(address)?, RespConnection::connect(address)?);
+    let (mut pushing, mut waiting) =
+        (RespConnection::connect(address)?, RespConnection::connect(address)?);
     let warm_up = round / 5;
     let (mut start, mut is_warm, mut latencies_us) = (Instant::now(), false, Vec::new());
     loop {

@@ -6,10 +6,10 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
+use quoris_tests::client::{info, query, text};
 use quoris_tests::cluster::Cluster;
 use quoris_tests::node::Node;
 use quoris_tests::wait;
-use quoris_tests::client::{query, info, text};
 
 use crate::BenchOptions;
 use crate::load;
@@ -72,7 +72,9 @@ pub fn run(options: BenchOptions) -> Result<()> {
     let result = Instant::now();
     let samples = load.finish()?;
     let of = |range, share| percentile(&samples, range, share).as_secs_f64() * 1000.0;
-    println!("| caught up after | writes | p50 | p99 | p99.9 | slowest |\n|---|---|---|---|---|---|");
+    println!(
+        "| caught up after | writes | p50 | p99 | p99.9 | slowest |\n|---|---|---|---|---|---|"
+    );
     for (name, range) in [("before", [quiet, started]), ("meanwhile", [started, result])] {
         let took = (range[1] - range[0]).as_secs_f64();
         let took = if name == "before" { String::new() } else { format!("{took:.1} s") };

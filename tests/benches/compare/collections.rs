@@ -7,7 +7,7 @@
 use anyhow::Result;
 
 use crate::load::{self, Case, Kind, Load};
-use crate::requests::{Numbered, Argument as _, begin, request};
+use crate::requests::{Argument as _, Numbered, begin, request};
 use crate::servers::{self, Durability, Server};
 use crate::{BenchOptions, table};
 

@@ -6,8 +6,8 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
 use quoris_resp::Reply;
-use quoris_tests::cluster::Cluster;
 use quoris_tests::client::{query, text};
+use quoris_tests::cluster::Cluster;
 
 use crate::BenchOptions;
 use crate::servers::{Durability, quoris_arguments};
@@ -18,7 +18,8 @@ pub fn run(options: BenchOptions) -> Result<()> {
     let mut cluster = Cluster::start(1, 3, &quoris_arguments(Durability::Always));
     let addresses = cluster.addresses();
     let mut writer = Writer { addresses, at: 0, written: 0, refused: 0 };
-    let handed_over: Result<Vec<_>> = (0..rounds).map(|_| transfer_leadership(&mut writer)).collect();
+    let handed_over: Result<Vec<_>> =
+        (0..rounds).map(|_| transfer_leadership(&mut writer)).collect();
     let refused = writer.refused;
     report("`CLUSTER FAILOVER`", handed_over?, &writer)?;
     println!("Writes rejected with an error other than `MOVED`: {refused}\n");

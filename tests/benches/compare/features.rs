@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use quoris_tests::certificates::Authority;
+use quoris_tests::client::{info, query, query_text, text};
 use quoris_tests::oracle::Redis;
 use quoris_tests::ports::free_port;
-use quoris_tests::client::{query, info, query_text, text};
 use quoris_tests::{subprocess, wait};
 use tempfile::TempDir;
 
@@ -61,17 +61,23 @@ fn tls(options: BenchOptions) -> Result<()> {
     for server in [&ours, &theirs] {
         populate(server.address, KEYS, 3)?;
         let files = format!("tls-cert-file {0} tls-key-file {0}", file.display());
-        expect_ok(server, &format!("CONFIG SET tls-auth-clients no {files} tls-port {}", free_port()))?;
+        expect_ok(
+            server,
+            &format!("CONFIG SET tls-auth-clients no {files} tls-port {}", free_port()),
+        )?;
     }
     for (pipeline, requests) in [(1, 150_000), (16, 1_500_000)] {
         let figures = table::compare_with(&ours, &theirs, options, |address| {
-            let port = text(&query(address, "CONFIG GET tls-port")?.as_slice().context("a pair")?[1]);
+            let port =
+                text(&query(address, "CONFIG GET tls-port")?.as_slice().context("a pair")?[1]);
             let line = format!(
                 "--tls --insecure --csv -t get -p {port} -r {KEYS} -P {pipeline} -n {requests}"
             );
             let reported =
-                subprocess::run("redis-benchmark", &line.split(' ').collect::<Vec<_>>(), "").success();
-            let cells: Vec<f64> = reported.split('"').filter_map(|cell| cell.parse().ok()).collect();
+                subprocess::run("redis-benchmark", &line.split(' ').collect::<Vec<_>>(), "")
+                    .success();
+            let cells: Vec<f64> =
+                reported.split('"').filter_map(|cell| cell.parse().ok()).collect();
             let [rate, _, _, p50, _, p99, _] = cells[..].try_into()?;
             // `compare_with` assumes that one sixth of each round is warm-up.
             let requests = requests * 5 / 6;

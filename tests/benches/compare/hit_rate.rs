@@ -66,7 +66,11 @@ pub fn run(options: BenchOptions) -> Result<()> {
 }
 
 /// Sends a trace to all servers. The first half is warm-up and is not counted.
-fn replay_trace(mut trace: Trace<'_>, clients: &mut [Result<Client>], seconds: usize) -> Result<()> {
+fn replay_trace(
+    mut trace: Trace<'_>,
+    clients: &mut [Result<Client>],
+    seconds: usize,
+) -> Result<()> {
     let batches = seconds * REQUESTS_PER_SECOND / PIPELINE;
     let started = Instant::now();
     for number in 0..batches {

@@ -162,7 +162,13 @@ pub fn run(address: SocketAddr, load: &Load, round: Duration) -> Result<Measurem
         let interest = Interest::READABLE | Interest::WRITABLE;
         poll.registry().register(&mut stream, Token(token), interest)?;
         let started = Instant::now();
-        connections.push(Connection { stream, out: Vec::new(), sent: 0, missing: 0, begun: started });
+        connections.push(Connection {
+            stream,
+            out: Vec::new(),
+            sent: 0,
+            missing: 0,
+            begun: started,
+        });
     }
     let mut generator = Generator::new(load);
     for connection in &mut connections {

@@ -28,13 +28,13 @@
 //! - `scale`: bootstrap 45 nodes, then restart them all at once
 #![allow(clippy::disallowed_methods, reason = "a benchmark measures real time")]
 
+mod blocking_latency;
 mod catch_up;
 mod collections;
 mod eviction;
 mod failover;
 mod fan_out;
 mod features;
-mod blocking_latency;
 mod hit_rate;
 mod idle;
 mod load;

@@ -7,7 +7,7 @@ use anyhow::{Result, ensure};
 
 use crate::load::{self, Case, Kind, Load};
 use crate::servers::{self, Durability, Server};
-use crate::{BenchOptions, fan_out, blocking_latency, table};
+use crate::{BenchOptions, blocking_latency, fan_out, table};
 
 /// The number of keys that the scripts and transactions use.
 const KEYS: u64 = 100_000;
@@ -107,7 +107,8 @@ pub fn run(options: BenchOptions) -> Result<()> {
     let name = format!("PUBLISH to {} subscribers", fan_out::SUBSCRIBERS);
     let figures = table::compare_with(&ours, &theirs, options, |at| fan_out::run(at, round))?;
     table::row(&name, &figures);
-    let figures = table::compare_with(&ours, &theirs, options, |at| blocking_latency::run(at, round))?;
+    let figures =
+        table::compare_with(&ours, &theirs, options, |at| blocking_latency::run(at, round))?;
     table::row("LPUSH to a blocked BLPOP", &figures);
     servers::unpin_load();
     println!();
@@ -117,8 +118,8 @@ pub fn run(options: BenchOptions) -> Result<()> {
 /// Loads the scripts and creates the locks for the failing-check case.
 fn prepare(server: &Server) -> Result<()> {
     for (script, digest) in [(RELEASE, RELEASE_DIGEST), (SESSION, SESSION_DIGEST)] {
-        let reported =
-            quoris_tests::client::RespConnection::connect(server.address)?.call(&["SCRIPT", "LOAD", script])?;
+        let reported = quoris_tests::client::RespConnection::connect(server.address)?
+            .call(&["SCRIPT", "LOAD", script])?;
         ensure!(reported.as_str() == Some(digest), "the digest of a script is {reported:?}");
     }
     load::fill(server.address, KEYS, |out, number| request(out, &["SET", &lock(number), "token"]))

@@ -12,9 +12,9 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use quoris_engine::Slot;
 use quoris_resp::Reply;
+use quoris_tests::client::{RespConnection, query, text};
 use quoris_tests::cluster::Cluster;
 use quoris_tests::ports::free_port;
-use quoris_tests::client::{RespConnection, query, text};
 use quoris_tests::{binaries, wait};
 use tempfile::TempDir;
 
@@ -33,9 +33,7 @@ const WRITE_INTERVAL: Duration = Duration::from_millis(2);
 pub fn run(options: BenchOptions) -> Result<()> {
     let keys = if options.quick { 1 << 14 } else { 1 << 16 };
     let megabytes = (keys as usize * VALUE_BYTES) >> 20;
-    println!(
-        "### Migrating a quarter of {megabytes} MB between two shards under write load\n"
-    );
+    println!("### Migrating a quarter of {megabytes} MB between two shards under write load\n");
     println!("| cluster | MB/s | p50 | p99 | slowest write | errors |\n|---|---|---|---|---|---|");
     let ours = Cluster::start(3, 1, &quoris_arguments(Durability::Memory));
     let addresses = ours.addresses();

@@ -8,7 +8,7 @@ macro_rules! request {
     ($out:expr, $($word:expr),+ $(,)?) => {{
         let out: &mut Vec<u8> = $out;
         $crate::requests::begin(out, [$(stringify!($word)),+].len());
-        $($crate::requests::Word::append_to(&$word, out);)+
+        $($crate::requests::Argument::append_to(&$word, out);)+
     }};
 }
 pub(crate) use request;

@@ -6,9 +6,9 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
+use quoris_tests::client::{query, text};
 use quoris_tests::node::Node;
 use quoris_tests::subprocess::cli;
-use quoris_tests::client::{query, text};
 
 use crate::servers::cpu_of;
 

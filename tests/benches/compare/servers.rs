@@ -7,12 +7,12 @@ use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use anyhow::{Context, Result};
+use quoris_tests::client::{query, text};
 use quoris_tests::cluster::Cluster;
 use quoris_tests::node::Node;
 use quoris_tests::oracle::Redis;
 use quoris_tests::ports::free_port;
 use quoris_tests::wait;
-use quoris_tests::client::{query, text};
 use tempfile::TempDir;
 
 /// The persistence mode of a benchmark.

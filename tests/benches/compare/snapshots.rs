@@ -5,8 +5,8 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
-use quoris_tests::wait;
 use quoris_tests::client::{query, text};
+use quoris_tests::wait;
 
 use crate::BenchOptions;
 use crate::load;

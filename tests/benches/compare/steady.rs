@@ -115,7 +115,8 @@ impl Connection {
                 }
                 self.partial = (self.partial + 1) % OK_REPLY.len();
                 if self.partial == 0 {
-                    let due = self.waiting.pop_front().context("received a reply without a request")?;
+                    let due =
+                        self.waiting.pop_front().context("received a reply without a request")?;
                     samples.push((due, due.elapsed()));
                 }
             }

@@ -23,7 +23,12 @@ pub struct Summary {
 }
 
 /// Runs `load` against both servers in alternating rounds.
-pub fn compare(ours: &Server, theirs: &Server, load: &Load, options: BenchOptions) -> Result<[Summary; 2]> {
+pub fn compare(
+    ours: &Server,
+    theirs: &Server,
+    load: &Load,
+    options: BenchOptions,
+) -> Result<[Summary; 2]> {
     let round = Duration::from_millis(options.round_ms);
     compare_with(ours, theirs, options, |address| load::run(address, load, round))
 }

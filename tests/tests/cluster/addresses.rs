@@ -5,11 +5,11 @@
 
 use std::net::Ipv4Addr;
 
+use quoris_tests::client::{RespConnection, info, query, query_text, text};
 use quoris_tests::cluster::Cluster;
 use quoris_tests::node::Node;
 use quoris_tests::ports::free_port;
 use quoris_tests::wait;
-use quoris_tests::client::{RespConnection, query, info, query_text, text};
 
 const TIMEOUT: [&str; 2] = ["--cluster-node-timeout", "1000"];
 
@@ -98,7 +98,9 @@ impl Shard {
         self.writes += 1;
         let value = self.writes.to_string();
         wait::until("a write succeeds", || {
-            nodes.iter().find(|node| query_text(node.address(), &format!("SET key {value}")) == "OK")
+            nodes
+                .iter()
+                .find(|node| query_text(node.address(), &format!("SET key {value}")) == "OK")
         });
         for node in nodes {
             wait::until(&format!("{} has the write", node.address()), || {

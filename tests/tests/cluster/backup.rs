@@ -5,10 +5,10 @@ use std::fs;
 use std::process::Command;
 
 use quoris_resp::Reply;
+use quoris_tests::client::{RespConnection, query, text};
 use quoris_tests::cluster::Cluster;
 use quoris_tests::subprocess::{cli, run_command};
 use quoris_tests::wait;
-use quoris_tests::client::{RespConnection, query, text};
 use tempfile::TempDir;
 
 const KEYS: usize = 300;

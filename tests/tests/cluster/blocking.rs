@@ -3,10 +3,10 @@
 use std::net::SocketAddr;
 
 use quoris_resp::Reply;
+use quoris_tests::client::{RespConnection, query, text};
 use quoris_tests::cluster::Cluster;
 use quoris_tests::subprocess::cli;
 use quoris_tests::wait;
-use quoris_tests::client::{RespConnection, query, text};
 
 use super::CLUSTER;
 
@@ -59,12 +59,16 @@ fn blocked_clients_are_released_on_leadership_transfer() {
             format!("XREADGROUP GROUP g c BLOCK 0 STREAMS {key} >"),
             format!("BLPOP {{{key}}}:list 0"),
         ];
-        let waiting: Vec<RespConnection> = lines.iter().map(|line| block(address, &[], line)).collect();
+        let waiting: Vec<RespConnection> =
+            lines.iter().map(|line| block(address, &[], line)).collect();
         let new = cluster.followers_of(&format!("none:{{{key}}}"))[0];
         cli(&["failover", "--yes", &cluster.nodes[new].address().to_string()]).success();
         for mut conn in waiting {
             let reported = text(&conn.reply().expect("a reply"));
-            assert!(reported.starts_with("UNBLOCKED ") || reported.starts_with("MOVED "), "{reported}");
+            assert!(
+                reported.starts_with("UNBLOCKED ") || reported.starts_with("MOVED "),
+                "{reported}"
+            );
         }
         let address = leader(cluster, key);
         let mut consumer = block(address, &[], &lines[1]);

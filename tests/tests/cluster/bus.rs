@@ -10,11 +10,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use quoris_tests::client::{RespConnection, info, query, query_text, text};
 use quoris_tests::cluster::Cluster;
 use quoris_tests::node::Node;
 use quoris_tests::ports::free_port;
 use quoris_tests::wait;
-use quoris_tests::client::{RespConnection, query, info, query_text, text};
 use rustls::NamedGroup;
 use rustls::server::Acceptor;
 

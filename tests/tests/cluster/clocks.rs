@@ -6,11 +6,11 @@ use std::thread::sleep;
 use std::time::{Duration, Instant, SystemTime};
 
 use quoris_resp::Reply;
+use quoris_tests::client::{RespConnection, info, query, query_text, text};
 use quoris_tests::clock::FakeClock;
 use quoris_tests::cluster::Cluster;
 use quoris_tests::node::Node;
 use quoris_tests::subprocess::cli;
-use quoris_tests::client::{RespConnection, query, info, query_text, text};
 use quoris_tests::{migration, wait};
 
 const TIMEOUT: &str = "--cluster-node-timeout";
@@ -47,7 +47,8 @@ fn promote(cluster: &Cluster, at: usize) -> SocketAddr {
 /// Repeats a write until one of `nodes` accepts it, and returns that node's address.
 fn write_to_any(nodes: &[Node], line: &str) -> SocketAddr {
     wait::until("a node accepts the write", || {
-        let accepts = |node: &SocketAddr| query(*node, line).is_ok_and(|reply| text(&reply) == "OK");
+        let accepts =
+            |node: &SocketAddr| query(*node, line).is_ok_and(|reply| text(&reply) == "OK");
         nodes.iter().map(Node::address).find(accepts)
     })
 }
@@ -221,7 +222,11 @@ fn a_leader_with_a_wrong_clock_does_not_move_shard_time_and_steps_down() {
     set_clock(&cluster.nodes[0], &clocks[0], YEAR_MS);
     write_to_any(&cluster.nodes, "SET other v");
     let leader = write_to_any(&cluster.nodes, &set_until_tomorrow());
-    assert_ne!(query_text(leader, "EXISTS k session"), "0", "shard time has followed the wrong clock");
+    assert_ne!(
+        query_text(leader, "EXISTS k session"),
+        "0",
+        "shard time has followed the wrong clock"
+    );
     let leader = write_to_any(&cluster.nodes[1..], "SET other v");
     assert_eq!(query_text(leader, "EXISTS k session"), "2");
 
@@ -304,7 +309,9 @@ fn config_set_takes_effect_or_is_refused() {
         ("cluster-announce-bus-port", "14242"),
     ] {
         assert_eq!(query_text(address, &format!("CONFIG SET {directive} {value}")), "OK");
-        wait::until(directive, || query_text(address, "CLUSTER NODES").contains(value).then_some(()));
+        wait::until(directive, || {
+            query_text(address, "CLUSTER NODES").contains(value).then_some(())
+        });
     }
 
     assert_eq!(query_text(address, "CONFIG SET snapshot-log-bytes 1mb"), "OK");

@@ -1,10 +1,10 @@
 //! The controller (`cluster-cli operate`) reconciles the cluster with a node list under write load.
 
+use quoris_tests::client::query;
 use quoris_tests::cluster::Cluster;
 use quoris_tests::node::Node;
 use quoris_tests::subprocess::{ProcessOutput, cli};
 use quoris_tests::wait;
-use quoris_tests::client::query;
 
 use super::writer::Writer;
 

@@ -2,9 +2,9 @@
 
 use std::time::{Duration, Instant, SystemTime};
 
+use quoris_tests::client::{RespConnection, query, text};
 use quoris_tests::cluster::Cluster;
 use quoris_tests::wait;
-use quoris_tests::client::{RespConnection, query, text};
 use redis::{Commands as _, RedisResult};
 
 use super::CLUSTER;
@@ -36,7 +36,8 @@ fn writes_survive_leader_crashes() {
             writer.wait_for_rounds(2);
             let successor = cluster.leader_of(key);
             assert_ne!(successor, dead);
-            let reply = query(cluster.nodes[successor].address(), &format!("SET {key} while:it:was:away"));
+            let reply =
+                query(cluster.nodes[successor].address(), &format!("SET {key} while:it:was:away"));
             assert_eq!(text(&reply.expect("a reply")), "OK");
             cluster.nodes[dead].restart();
             wait_for_catch_up(cluster, dead, key);

@@ -2,9 +2,9 @@
 
 use std::process::{Command, Stdio};
 
+use quoris_tests::client::{query, text};
 use quoris_tests::cluster::Cluster;
 use quoris_tests::subprocess::cli;
-use quoris_tests::client::{query, text};
 use quoris_tests::{binaries, wait};
 
 /// Returns the output of `log events` for node `at`.
@@ -32,7 +32,11 @@ fn failover_is_reported_once() {
         (history.contains(&lost) && history.contains("ms without a leader")).then_some(history)
     });
     assert_eq!(history.matches(&lost).count(), 1, "{history}");
-    assert_eq!(history.matches("the cluster was formed: 3 nodes, 1 shards").count(), 1, "{history}");
+    assert_eq!(
+        history.matches("the cluster was formed: 3 nodes, 1 shards").count(),
+        1,
+        "{history}"
+    );
     let next = cluster.nodes[cluster.leaders()[0]].address();
     assert!(history.contains(&format!("{next} leads shard ")), "{history}");
     let times: Vec<_> = history.lines().filter_map(|line| line.split(' ').next()).collect();
@@ -40,7 +44,9 @@ fn failover_is_reported_once() {
 
     cluster.nodes[killed].restart();
     let found = format!("{killed_address} is reachable again");
-    wait::until("the recovery is reported", || event_history(&cluster, asked).contains(&found).then_some(()));
+    wait::until("the recovery is reported", || {
+        event_history(&cluster, asked).contains(&found).then_some(())
+    });
     // `--follow` has printed the same events.
     let mut lines = std::io::BufRead::lines(std::io::BufReader::new(
         follow.stdout.take().expect("it is piped"),

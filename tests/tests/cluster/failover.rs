@@ -1,8 +1,8 @@
 //! Planned leadership transfers: failover, drain and graceful shutdown.
 
+use quoris_tests::client::{query, text};
 use quoris_tests::subprocess::cli;
 use quoris_tests::wait;
-use quoris_tests::client::{query, text};
 
 use super::CLUSTER;
 use super::writer::Writer;

@@ -12,11 +12,11 @@ use std::time::Duration;
 
 use quoris_engine::Rng;
 use quoris_resp::Reply;
+use quoris_tests::client::{RespConnection, query, query_text, text};
 use quoris_tests::cluster::Cluster;
 use quoris_tests::node::Node;
 use quoris_tests::ports::free_port;
 use quoris_tests::subprocess::{ProcessOutput, cli};
-use quoris_tests::client::{RespConnection, query, query_text, text};
 use quoris_tests::{http, wait};
 use serde_json::{Value, json};
 use tempfile::TempDir;

@@ -3,11 +3,11 @@
 use std::collections::BTreeSet;
 use std::net::{SocketAddr, TcpListener};
 
+use quoris_tests::client::{query, text};
 use quoris_tests::node::Node;
 use quoris_tests::ports::free_port_range;
 use quoris_tests::subprocess::cli;
 use quoris_tests::wait;
-use quoris_tests::client::{query, text};
 
 use super::writer::{Writer, connect_to};
 

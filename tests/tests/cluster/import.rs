@@ -7,11 +7,11 @@ use std::sync::mpsc::{Receiver, channel};
 use std::thread::{JoinHandle, spawn};
 
 use quoris_resp::Reply;
+use quoris_tests::client::{RespConnection, query, text};
 use quoris_tests::cluster::Cluster;
 use quoris_tests::node::Node;
 use quoris_tests::oracle::{Redis, RedisCluster};
 use quoris_tests::subprocess::cli;
-use quoris_tests::client::{RespConnection, query, text};
 use quoris_tests::{binaries, wait};
 
 /// The number of counters that the writer increments.
@@ -30,8 +30,7 @@ fn write(server: SocketAddr, tag: &str) -> (Receiver<()>, JoinHandle<Vec<i64>>) 
         let (union, z1, z2, scripted) = (key("union"), key("z1"), key("z2"), key("scripted"));
         for round in 1.. {
             for (number, last) in counted.iter_mut().enumerate() {
-                match conn.call(&["INCR", &key(&format!("counter:{number}"))]).expect("a reply")
-                {
+                match conn.call(&["INCR", &key(&format!("counter:{number}"))]).expect("a reply") {
                     Reply::Integer(value) => *last = value,
                     Reply::Error(text) => {
                         assert!(text.starts_with("NOREPLICAS"), "{text}");
@@ -252,7 +251,11 @@ fn imports_redis_cluster_under_write_load() {
     let output = cli(&["import", &from, &to, "--cut-over", "--json"]).success();
     assert!(output.contains("\"cut_over\":true"), "{output}");
     for (writer, tag) in writers.into_iter().zip(&tags) {
-        assert_counters(&cluster, tag, &writer.join().expect("it ends when its server takes no more"));
+        assert_counters(
+            &cluster,
+            tag,
+            &writer.join().expect("it ends when its server takes no more"),
+        );
     }
     let here = key_count(cluster.nodes.iter().map(Node::address));
     assert_eq!(here, key_count(servers()), "there is no key too many");
@@ -304,7 +307,10 @@ fn import_rejects_replica_or_unauthenticated_source() {
     let replica = Redis::start(&["--replicaof", "127.0.0.1", &port]);
     let refused = cli(&["import", &replica.address().to_string(), &new]);
     assert_eq!(refused.code, Some(4), "{refused:?}");
-    assert!(refused.stderr.contains(&format!("specify its master, 127.0.0.1:{port}")), "{refused:?}");
+    assert!(
+        refused.stderr.contains(&format!("specify its master, 127.0.0.1:{port}")),
+        "{refused:?}"
+    );
     let refused = cli(&["import", &master.address().to_string(), &new]);
     assert_eq!(refused.code, Some(3), "it wants a password: {refused:?}");
     assert_eq!(text(&query(cluster.nodes[0].address(), "DBSIZE").expect("a reply")), "0");

@@ -5,11 +5,11 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use quoris_tests::client::{RespConnection, query, query_text, text};
 use quoris_tests::cluster::Cluster;
 use quoris_tests::node::Node;
 use quoris_tests::subprocess::cli;
 use quoris_tests::wait;
-use quoris_tests::client::{RespConnection, query, query_text, text};
 
 use super::wiped::lost_writes;
 
@@ -40,7 +40,14 @@ fn wait_for_value(node: &Node, value: &str) {
 }
 
 fn copy(from: &Path, to: &Path) {
-    assert!(Command::new("cp").arg("-r").args([from, to]).status().expect("a running process").success());
+    assert!(
+        Command::new("cp")
+            .arg("-r")
+            .args([from, to])
+            .status()
+            .expect("a running process")
+            .success()
+    );
 }
 
 /// Keeps a copy of the data directory for [`roll_back`].
@@ -90,7 +97,10 @@ fn assert_no_lost_write(cluster: &mut Cluster, value: &str, damage: impl Fn(&Nod
     // A request waits for several election timeouts before it gets this answer.
     let refusal = query_text(cluster.nodes[c].address(), "SET key overwritten");
     assert!(refusal.starts_with("CLUSTERDOWN") || refusal.starts_with("MOVED"), "{refusal}");
-    assert!(query_text(cluster.nodes[b].address(), "INFO replication").contains("quoris_role:recovering"));
+    assert!(
+        query_text(cluster.nodes[b].address(), "INFO replication")
+            .contains("quoris_role:recovering")
+    );
     assert!(cluster.leaders().is_empty());
 
     cluster.nodes[a].restart();

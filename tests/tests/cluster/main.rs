@@ -7,26 +7,27 @@
 
 mod addresses;
 mod backup;
+mod blocking;
 mod bus;
 mod clocks;
+mod controller;
 mod crashes;
+mod events;
 mod failover;
-mod redis_replicas;
 mod health;
 mod hosts;
 mod import;
 mod interop;
-mod events;
 mod lost_state;
 mod membership;
-mod resharding;
-mod controller;
 mod power_loss;
-mod redis_rs;
 mod recovery;
 mod redirects;
+mod redis_replicas;
+mod redis_rs;
 mod repair;
 mod rerun;
+mod resharding;
 mod secret;
 mod settings;
 mod snapshot;
@@ -34,7 +35,6 @@ mod telemetry;
 mod users;
 mod versions;
 mod views;
-mod blocking;
 mod wiped;
 mod writer;
 
@@ -43,4 +43,5 @@ use quoris_tests::shared::SharedCluster;
 
 /// Three shards of three nodes. The long node timeout avoids spurious elections on a loaded
 /// machine.
-static CLUSTER: SharedCluster = SharedCluster::new(|| Cluster::start(3, 3, &["--cluster-node-timeout", "2000"]));
+static CLUSTER: SharedCluster =
+    SharedCluster::new(|| Cluster::start(3, 3, &["--cluster-node-timeout", "2000"]));

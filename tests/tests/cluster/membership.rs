@@ -1,10 +1,10 @@
 //! Membership changes under write load: adding, replacing and removing nodes.
 
+use quoris_tests::client::{query, query_text, text};
 use quoris_tests::cluster::Cluster;
 use quoris_tests::node::Node;
 use quoris_tests::subprocess::{cli, run};
 use quoris_tests::wait;
-use quoris_tests::client::{query, query_text, text};
 
 use super::writer::Writer;
 
@@ -143,7 +143,10 @@ fn membership_changes_survive_full_restart() {
     cluster.nodes.iter_mut().for_each(Node::kill);
     for node in &mut cluster.nodes {
         node.restart();
-        assert!(query_text(node.address(), "KEYS *").starts_with("NOPERM"), "even without a majority");
+        assert!(
+            query_text(node.address(), "KEYS *").starts_with("NOPERM"),
+            "even without a majority"
+        );
     }
     cluster.wait_until_healthy();
 }

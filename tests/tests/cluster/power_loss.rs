@@ -4,11 +4,11 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
+use quoris_tests::client::{RespConnection, query, query_text, text};
 use quoris_tests::cluster::Cluster;
 use quoris_tests::node::Node;
 use quoris_tests::subprocess::cli;
 use quoris_tests::wait;
-use quoris_tests::client::{RespConnection, query, query_text, text};
 
 /// Starts a shard and returns it with the indexes of its leader and followers.
 fn shard() -> (Cluster, [usize; 3]) {
@@ -19,7 +19,14 @@ fn shard() -> (Cluster, [usize; 3]) {
 }
 
 fn copy(from: &Path, to: &Path) {
-    assert!(Command::new("cp").arg("-r").args([from, to]).status().expect("a running process").success());
+    assert!(
+        Command::new("cp")
+            .arg("-r")
+            .args([from, to])
+            .status()
+            .expect("a running process")
+            .success()
+    );
 }
 
 /// Saves the current log as the state that survives [`lose_power`].
@@ -36,7 +43,8 @@ fn lose_power(node: &mut Node) {
 fn write(leader: &Node, value: &str, times: usize) {
     for _ in 0..times {
         wait::until("the write is confirmed", || {
-            (text(&query(leader.address(), &format!("SET key {value}")).ok()?) == "OK").then_some(())
+            (text(&query(leader.address(), &format!("SET key {value}")).ok()?) == "OK")
+                .then_some(())
         });
     }
 }

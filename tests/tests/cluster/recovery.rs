@@ -11,15 +11,15 @@ use std::thread;
 
 use quoris_engine::Rng;
 use quoris_resp::{Reply, encode_command};
+use quoris_tests::client::{RespConnection, info, query, query_text, text};
 use quoris_tests::cluster::Cluster;
 use quoris_tests::node::Node;
 use quoris_tests::subprocess::{ProcessOutput, cli};
-use quoris_tests::client::{RespConnection, query, info, query_text, text};
 use quoris_tests::{migration, wait};
 use serde_json::Value;
 use tempfile::TempDir;
 
-use crate::backup::{now_ms, format_time};
+use crate::backup::{format_time, now_ms};
 
 /// String values by database and key.
 type Model = BTreeMap<(u16, String), String>;
@@ -48,7 +48,13 @@ impl Files {
         cli(&["backup", &self.path(name), &address(node)]).success();
     }
 
-    fn restore(&self, name: &str, target: &Node, until_ms: Option<i64>, more: &[&str]) -> ProcessOutput {
+    fn restore(
+        &self,
+        name: &str,
+        target: &Node,
+        until_ms: Option<i64>,
+        more: &[&str],
+    ) -> ProcessOutput {
         let (backup, archive, target) = (self.path(name), self.path("archive"), address(target));
         let until = until_ms.map(format_time);
         let mut args = vec!["restore", &backup, &target];
@@ -267,7 +273,8 @@ fn proxy(
 fn backup_restarts_if_migration_finishes_before_snapshots() {
     let (files, listener) = (Files::new(), TcpListener::bind("127.0.0.1:0").unwrap());
     let port = listener.local_addr().unwrap().port().to_string();
-    let mut cluster = Cluster::from_nodes(1, vec![Node::start(&["--cluster-announce-port", &port])]);
+    let mut cluster =
+        Cluster::from_nodes(1, vec![Node::start(&["--cluster-announce-port", &port])]);
     let pauses = proxy(listener, cluster.nodes[0].address(), b"\r\nBACKUP\r\n");
     let model = fill(&cluster.nodes, 1000, "value");
     let (dir, seed) = (files.path("backup"), address(&cluster.nodes[0]));

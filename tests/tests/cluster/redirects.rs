@@ -1,9 +1,9 @@
 //! Exact `MOVED`, `CROSSSLOT` and `READONLY` replies in a real cluster.
 
 use quoris_resp::Reply;
+use quoris_tests::client::{RespConnection, query, text};
 use quoris_tests::cluster::Cluster;
 use quoris_tests::wait;
-use quoris_tests::client::{RespConnection, query, text};
 
 use super::CLUSTER;
 

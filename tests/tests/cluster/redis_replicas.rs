@@ -1,11 +1,11 @@
 //! Redis and Valkey replicas (PSYNC) of a shard across failovers.
 
+use quoris_tests::client::{RespConnection, query, text};
 use quoris_tests::cluster::Cluster;
-use quoris_tests::replica_check::{RandomWrites, dump_keyspace, write};
 use quoris_tests::node::Node;
 use quoris_tests::oracle::Redis;
+use quoris_tests::replica_check::{RandomWrites, dump_keyspace, write};
 use quoris_tests::wait;
-use quoris_tests::client::{RespConnection, query, text};
 
 use super::writer::Writer;
 
@@ -68,9 +68,15 @@ fn assert_partial_resync_on_every_node(redis: &Redis) {
 
     for node in [first, second, third] {
         let log = cluster.nodes[node].log();
-        let (full_resyncs, partial_resyncs) =
-            (log.matches("sent the snapshot for a full resync").count(), log.matches("accepted a partial resync").count());
-        assert_eq!((full_resyncs, partial_resyncs > 0), (usize::from(node == first), true), "{log}");
+        let (full_resyncs, partial_resyncs) = (
+            log.matches("sent the snapshot for a full resync").count(),
+            log.matches("accepted a partial resync").count(),
+        );
+        assert_eq!(
+            (full_resyncs, partial_resyncs > 0),
+            (usize::from(node == first), true),
+            "{log}"
+        );
     }
 }
 
@@ -105,8 +111,8 @@ fn a_redis_replica_resumes_after_it_has_followed_through_a_leader_change() {
     query(redis.address(), "CLIENT KILL TYPE master").expect("Redis answers");
     write(leader.address(), 5);
     assert_converges(&redis, leader);
-    let log = cluster.nodes[followers[0]].log();
-    assert_eq!(log.matches("has its copy").count(), 1, "{log}");
+    let followed = cluster.nodes[followers[0]].address();
+    assert_eq!(quoris_tests::client::info(followed, "sync_full"), Some(1));
 }
 
 #[test]

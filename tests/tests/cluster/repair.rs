@@ -11,8 +11,7 @@ use super::writer::Writer;
 
 /// Returns the newest file with this extension.
 fn newest(dir: &Path, extension: &str) -> PathBuf {
-    let files =
-        fs::read_dir(dir).expect("it exists").map(|it| it.expect("read file").path());
+    let files = fs::read_dir(dir).expect("it exists").map(|it| it.expect("read file").path());
     let files = files.filter(|path| path.extension().is_some_and(|it| it == extension));
     files.max().expect("there is one")
 }

@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
+use quoris_tests::client::{RespConnection, query_text, text};
 use quoris_tests::cluster::Cluster;
 use quoris_tests::node::Node;
 use quoris_tests::subprocess::cli;
-use quoris_tests::client::{RespConnection, query_text, text};
 use quoris_tests::{binaries, wait};
 
 use super::wiped::wipe;
@@ -80,10 +80,16 @@ fn unresponsive_leaving_node_is_not_assumed_dead() {
     let (leaving_id, pid) = (id(leaving), leaving.pid().expect("a running process").to_string());
     let forget = format!("CLUSTER FORGET {leaving_id}");
     assert_eq!(query_text(cluster.nodes[leader].address(), &forget), "OK");
-    assert!(Command::new("kill").args(["-STOP", &pid]).status().expect("a running process").success());
+    assert!(
+        Command::new("kill").args(["-STOP", &pid]).status().expect("a running process").success()
+    );
     let result = cli(&["remove-node", "--yes", "--timeout", "1", "--node", &seed, &leaving_id]);
     if result.code == Some(0) {
-        assert_eq!(query_text(cluster.nodes[leader].address(), "SET key value"), "OK", "{result:#?}");
+        assert_eq!(
+            query_text(cluster.nodes[leader].address(), "SET key value"),
+            "OK",
+            "{result:#?}"
+        );
     } else {
         assert!(result.stderr.contains("keep it running"), "{result:#?}");
     }
@@ -138,7 +144,10 @@ fn every_membership_command_can_be_interrupted_and_rerun() {
         interrupter.run(&["create", a, b, c]);
         check(&nodes, &[0, 1, 2]);
         wait::until("a key is written", || {
-            nodes[..3].iter().any(|node| query_text(node.address(), "SET key value") == "OK").then_some(())
+            nodes[..3]
+                .iter()
+                .any(|node| query_text(node.address(), "SET key value") == "OK")
+                .then_some(())
         });
         interrupter.run(&["add-node", "--node", a, d, e]);
         check(&nodes, &[0, 1, 2, 3, 4]);

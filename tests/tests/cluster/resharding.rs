@@ -4,12 +4,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::{JoinHandle, spawn};
 
+use quoris_tests::client::{query, query_text, text};
 use quoris_tests::cluster::Cluster;
-use quoris_tests::migration::{start_migration, jobs, any_running_node, wait_until_moved};
+use quoris_tests::migration::{any_running_node, jobs, start_migration, wait_until_moved};
 use quoris_tests::node::Node;
 use quoris_tests::subprocess::cli;
 use quoris_tests::wait;
-use quoris_tests::client::{query, query_text, text};
 use redis::cluster::ClusterClient;
 use redis::{Commands as _, Script};
 
@@ -85,7 +85,8 @@ fn migration_causes_no_client_errors() {
     });
     let pops = spawn_client(&cluster, &progress, |connection, number| {
         let queue = format!("queue:{}", number % 8);
-        let popped: Option<(String, u64)> = connection.blpop(&queue, 5.0).expect("the client is blocked");
+        let popped: Option<(String, u64)> =
+            connection.blpop(&queue, 5.0).expect("the client is blocked");
         // The pop times out once the producer has stopped.
         assert!(popped.is_none_or(|popped| popped == (queue, number)));
     });
@@ -159,7 +160,8 @@ fn migration_survives_source_and_target_failover() {
     let control = |cluster: &Cluster, what: &str| {
         wait::until("the topology agrees", || {
             let reply =
-                query(any_running_node(cluster)?, &format!("CLUSTER MIGRATION {what} ID {id}")).ok()?;
+                query(any_running_node(cluster)?, &format!("CLUSTER MIGRATION {what} ID {id}"))
+                    .ok()?;
             (text(&reply) == "OK").then_some(())
         });
     };

@@ -2,9 +2,9 @@
 
 use std::fs;
 
+use quoris_tests::client::{RespConnection, query, text};
 use quoris_tests::cluster::Cluster;
 use quoris_tests::wait;
-use quoris_tests::client::{RespConnection, query, text};
 
 #[test]
 fn node_with_wrong_secret_is_rejected_and_logs_it() {

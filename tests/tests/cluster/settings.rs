@@ -4,11 +4,11 @@
 use std::net::SocketAddr;
 
 use quoris_resp::Reply;
+use quoris_tests::client::{RespConnection, query, text};
 use quoris_tests::cluster::Cluster;
 use quoris_tests::node::Node;
 use quoris_tests::subprocess::cli;
 use quoris_tests::wait;
-use quoris_tests::client::{RespConnection, query, text};
 
 const NAME: &str = "hash-max-listpack-entries";
 
@@ -88,7 +88,11 @@ fn cli_config_set_is_all_or_nothing() {
     }
     let refused = config(&["set", "--yes", "slowlog-max-len", "5", "dbfilename", "other.rdb"]);
     assert_eq!(refused.code, Some(4), "{}", refused.stderr);
-    assert!(refused.stderr.contains("the change was rolled back on all nodes"), "{}", refused.stderr);
+    assert!(
+        refused.stderr.contains("the change was rolled back on all nodes"),
+        "{}",
+        refused.stderr
+    );
     for node in cluster.addresses() {
         assert_eq!(value(node, "slowlog-max-len"), "9");
         assert_eq!(value(node, "dbfilename"), "dump.rdb");

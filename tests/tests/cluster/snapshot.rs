@@ -10,11 +10,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use quoris_resp::Reply;
+use quoris_tests::client::{RespConnection, query, text};
 use quoris_tests::cluster::Cluster;
 use quoris_tests::node::Node;
 use quoris_tests::shared::SharedCluster;
 use quoris_tests::wait;
-use quoris_tests::client::{RespConnection, query, text};
 use redis::cluster::ClusterConnection;
 use redis::{Commands as _, RedisResult};
 

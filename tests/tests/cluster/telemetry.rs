@@ -2,10 +2,10 @@
 
 use std::collections::BTreeSet;
 
+use quoris_tests::client::{RespConnection, text};
 use quoris_tests::cluster::Cluster;
 use quoris_tests::collector::Collector;
 use quoris_tests::wait;
-use quoris_tests::client::{RespConnection, text};
 use serde_json::Value;
 
 const TRACE: &str = "4bf92f3577b34da6a3ce929d0e0e4736";

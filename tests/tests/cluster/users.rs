@@ -2,11 +2,11 @@
 
 use std::net::SocketAddr;
 
+use quoris_tests::client::{RespConnection, query, text};
 use quoris_tests::cluster::Cluster;
 use quoris_tests::node::Node;
 use quoris_tests::program::{self, Program};
 use quoris_tests::wait;
-use quoris_tests::client::{RespConnection, query, text};
 
 /// Starts three single-node shards, so that every node is in a different shard.
 fn cluster() -> Cluster {
@@ -62,7 +62,11 @@ fn acl_change_applies_to_all_nodes() {
 
     assert_eq!(text(&query(nodes[2], "ACL DELUSER app nobody").expect("a reply")), "1");
     for client in &mut clients[..2] {
-        assert_eq!(client.read_to_end().expect("it ends"), b"", "clients of a deleted user are disconnected");
+        assert_eq!(
+            client.read_to_end().expect("it ends"),
+            b"",
+            "clients of a deleted user are disconnected"
+        );
     }
     for node in nodes {
         assert!(login(node, "app", "secret").1.starts_with("WRONGPASS "));

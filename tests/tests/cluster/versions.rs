@@ -1,9 +1,9 @@
 //! An engine version that all nodes have supported stays enabled while a node is down.
 
+use quoris_tests::client::{query, text};
 use quoris_tests::cluster::Cluster;
 use quoris_tests::subprocess::cli;
 use quoris_tests::wait;
-use quoris_tests::client::{query, text};
 
 /// Sends `CLUSTER VERIFY`, which the leader accepts only if it knows that all replicas support it.
 fn verify(cluster: &Cluster) -> Option<String> {

@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 
 use quoris_resp::Reply;
+use quoris_tests::client::{query, text};
 use quoris_tests::cluster::Cluster;
 use quoris_tests::subprocess::cli;
-use quoris_tests::client::{query, text};
 use serde_json::Value;
 
 use super::CLUSTER;

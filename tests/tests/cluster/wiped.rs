@@ -4,11 +4,11 @@ use std::fs;
 use std::io::Write as _;
 use std::net::TcpStream;
 
+use quoris_tests::client::{RespConnection, query, query_text, text};
 use quoris_tests::cluster::Cluster;
 use quoris_tests::node::Node;
 use quoris_tests::subprocess::cli;
 use quoris_tests::wait;
-use quoris_tests::client::{RespConnection, query, query_text, text};
 
 const TIMEOUT: [&str; 2] = ["--cluster-node-timeout", "1000"];
 const NOT_JOINED: &str = "CLUSTERDOWN This node has not joined its cluster yet";
@@ -66,7 +66,9 @@ fn a_wiped_node_is_claimed_and_its_writes_are_preserved() {
 
     let peers = [(wiped + 1) % 3, (wiped + 2) % 3];
     peers.into_iter().for_each(|peer| cluster.nodes[peer].restart());
-    wait::until("the node is claimed", || (query_text(address, "GET key") == NOT_JOINED).then_some(()));
+    wait::until("the node is claimed", || {
+        (query_text(address, "GET key") == NOT_JOINED).then_some(())
+    });
     cluster.nodes.iter_mut().for_each(Node::kill);
     cluster.nodes[wiped].restart();
     assert_eq!(query_text(address, "SET stray again"), NOT_JOINED, "the claim is durable");
@@ -75,7 +77,10 @@ fn a_wiped_node_is_claimed_and_its_writes_are_preserved() {
     let output = operate(&cluster.nodes, &[]);
     assert!(output.contains("lost-writes/"), "{output}");
     cluster.wait_until_healthy();
-    assert_eq!(query_text(cluster.nodes[cluster.leader_of("key")].address(), "GET key"), "clustered");
+    assert_eq!(
+        query_text(cluster.nodes[cluster.leader_of("key")].address(), "GET key"),
+        "clustered"
+    );
     assert!(lost_writes(&cluster.nodes[wiped]).contains("SET stray detached"));
     assert!(cluster.nodes[wiped].log().contains("lost-writes/"));
 }
@@ -143,7 +148,9 @@ fn an_unauthenticated_peer_cannot_claim_a_node() {
     bus.write_all(b"\x16\x03\x01garbage").expect("an open connection");
     let claim = format!("CLUSTER CLAIM {}", "1".repeat(40));
     assert!(query_text(node.address(), &claim).starts_with("NOAUTH"));
-    assert!(query_text(node.address(), &format!("{claim} {}", "0".repeat(64))).starts_with("NOAUTH"));
+    assert!(
+        query_text(node.address(), &format!("{claim} {}", "0".repeat(64))).starts_with("NOAUTH")
+    );
 
     let mut conn = RespConnection::connect(node.address()).expect("connect");
     let mut call = |args: &[&str]| text(&conn.call(args).expect("a reply"));

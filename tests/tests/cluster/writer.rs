@@ -62,7 +62,11 @@ impl Writer {
         let shared = (Arc::clone(&rounds), Arc::clone(&stop));
         let prefix = prefix.to_owned();
         let thread = std::thread::spawn(move || {
-            let mut written = AcknowledgedWrites { prefix, counters: vec![0; COUNTERS], ..AcknowledgedWrites::default() };
+            let mut written = AcknowledgedWrites {
+                prefix,
+                counters: vec![0; COUNTERS],
+                ..AcknowledgedWrites::default()
+            };
             let (mut connection, mut number) = (connect_to(&addresses), 0);
             while shared.0.load(Ordering::SeqCst) < shared.1.load(Ordering::SeqCst) {
                 if written.round(&mut connection, &mut number) {

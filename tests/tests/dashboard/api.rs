@@ -3,11 +3,11 @@
 
 use std::net::TcpListener;
 
+use quoris_tests::client::query;
 use quoris_tests::cluster::Cluster;
 use quoris_tests::http;
 use quoris_tests::node::Node;
 use quoris_tests::ports::free_port;
-use quoris_tests::client::query;
 use serde_json::{Value, json};
 
 /// Starts a node and returns it with its admin port.
@@ -49,7 +49,8 @@ fn commands_run_as_logged_in_user() {
     assert_eq!(response[0]["replies"], json!([{"status": "PONG"}, {"error": denied}, null]));
 
     // Changing the password invalidates the session.
-    let mut admins = quoris_tests::client::RespConnection::connect(node.address()).expect("connect");
+    let mut admins =
+        quoris_tests::client::RespConnection::connect(node.address()).expect("connect");
     admins.call(&["AUTH", "word"]).expect("a reply");
     admins.call(&["ACL", "SETUSER", "ann", "resetpass", ">other"]).expect("a reply");
     let (status, _) = http::post_api(admin, "run", &session, &commands);
@@ -105,7 +106,8 @@ fn api_connects_only_to_cluster_members() {
     assert_eq!((status, &survey["state"]), (200, &json!("ok")), "{survey}");
     let shards = survey["shards"].as_array().expect("there are shards");
     let ports = shards.iter().flat_map(|shard| shard["nodes"].as_array().expect("with nodes"));
-    let mut response: Vec<_> = ports.map(|node| node["address"].as_str().expect("a text")).collect();
+    let mut response: Vec<_> =
+        ports.map(|node| node["address"].as_str().expect("a text")).collect();
     let mut addresses: Vec<_> = cluster.addresses().iter().map(ToString::to_string).collect();
     response.sort_unstable();
     addresses.sort_unstable();

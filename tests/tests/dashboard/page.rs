@@ -39,8 +39,8 @@ fn dashboard_shows_failover_and_recovery() {
     assert!(page.contains("dashboard.js"), "it was built without: run make dashboard\n{page}");
 
     let password = "tell nobody";
-    let mut conn =
-        quoris_tests::client::RespConnection::connect(cluster.nodes[leader].address()).expect("connect");
+    let mut conn = quoris_tests::client::RespConnection::connect(cluster.nodes[leader].address())
+        .expect("connect");
     conn.call(&["CONFIG", "SET", "requirepass", password]).expect("a reply");
     let mut command = javascript("tests/clients/dashboard.js");
     command.arg(program).arg(format!("http://127.0.0.1:{port}/")).arg(password);

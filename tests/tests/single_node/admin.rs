@@ -1,10 +1,10 @@
 //! The admin port: Prometheus metrics and health checks.
 
+use quoris_tests::client::query;
 use quoris_tests::http::get;
 use quoris_tests::node::Node;
 use quoris_tests::ports::free_port;
 use quoris_tests::program::python;
-use quoris_tests::client::query;
 
 #[test]
 fn prometheus_client_parses_metrics() {

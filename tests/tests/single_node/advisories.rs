@@ -1,8 +1,8 @@
 //! Requests from published Redis and Valkey advisories. `SECURITY.md` records the status of each.
 
 use quoris_resp::Reply;
-use quoris_tests::node::Node;
 use quoris_tests::client::{RespConnection, text};
+use quoris_tests::node::Node;
 
 /// An advisory, a request with `|` between its words, and part of the expected reply.
 const CASES: &[(&str, &str, &str)] = &[

@@ -7,9 +7,9 @@
 use std::net::SocketAddr;
 
 use quoris_resp::Reply;
+use quoris_tests::client::{RespConnection, text};
 use quoris_tests::node::Node;
 use quoris_tests::oracle::Redis;
-use quoris_tests::client::{RespConnection, text};
 
 const CONNECTIONS: usize = 6;
 const STEPS: usize = 60;
@@ -128,7 +128,10 @@ impl Harness {
         self.number += 1;
         let line = line.replace('#', &self.number.to_string()).replace('%', &at.to_string());
         self.transcript.push(format!("{at} says {line}"));
-        self.connections[at].conn.send(format!("{line}\r\n").as_bytes()).expect("an open connection");
+        self.connections[at]
+            .conn
+            .send(format!("{line}\r\n").as_bytes())
+            .expect("an open connection");
         self.connections[at].awaits_reply = true;
         self.settle();
     }

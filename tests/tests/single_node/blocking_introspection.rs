@@ -4,10 +4,10 @@
 use std::net::SocketAddr;
 
 use quoris_resp::Reply;
+use quoris_tests::client::{RespConnection, text};
 use quoris_tests::node::Node;
 use quoris_tests::oracle::Redis;
 use quoris_tests::wait;
-use quoris_tests::client::{RespConnection, text};
 
 /// A blocking command, and the command that serves it.
 const SERVED: &[(&str, &str)] = &[
@@ -42,7 +42,12 @@ fn blocked(control: &mut RespConnection) -> String {
 }
 
 /// Blocks `client` on `line`, then unblocks it by sending `end` on the control connection.
-fn block_and_release(client: &mut RespConnection, control: &mut RespConnection, line: &str, end: &[&str]) {
+fn block_and_release(
+    client: &mut RespConnection,
+    control: &mut RespConnection,
+    line: &str,
+    end: &[&str],
+) {
     client.send(format!("{line}\r\n").as_bytes()).expect("an open connection");
     wait::until("the client is blocked", || (blocked(control) == "1").then_some(()));
     control.call(end).expect("a reply");
@@ -74,8 +79,9 @@ fn slowlog(control: &mut RespConnection) -> Vec<Vec<String>> {
         _ => panic!("no entry: {entry:?}"),
     });
     // Redis 7.0 logs a command ended by CLIENT UNBLOCK without its arguments.
-    let is_compared =
-        |args: &Vec<String>| args.first().is_some_and(|name| !CONTROL_COMMANDS.contains(&name.as_str()));
+    let is_compared = |args: &Vec<String>| {
+        args.first().is_some_and(|name| !CONTROL_COMMANDS.contains(&name.as_str()))
+    };
     args.filter(is_compared).collect()
 }
 
@@ -107,7 +113,12 @@ fn observe(address: SocketAddr) -> Observations {
         block_and_release(&mut client, &mut control, line, &split_args(serve));
     }
     client.call(&split_args(NON_BLOCKING)).expect("a reply");
-    block_and_release(&mut client, &mut control, UNSERVED, &["CLIENT", "UNBLOCK", &own.to_string()]);
+    block_and_release(
+        &mut client,
+        &mut control,
+        UNSERVED,
+        &["CLIENT", "UNBLOCK", &own.to_string()],
+    );
     control.call(&["PING", "end"]).expect("a reply");
     (monitored(&mut monitor), slowlog(&mut control), calls(&mut control))
 }

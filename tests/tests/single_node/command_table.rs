@@ -8,9 +8,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
 use quoris_resp::Reply;
+use quoris_tests::client::query;
 use quoris_tests::node::Node;
 use quoris_tests::oracle::Redis;
-use quoris_tests::client::query;
 
 const NAMES: &str = include_str!("../../../node/gateway/src/commands/command/redis_8_8_names.txt");
 const TABLE: &str = include_str!("../../../node/gateway/src/commands/command/redis_8_8.txt");

@@ -1,12 +1,12 @@
-//! Directive values and `INFO` fields match Redis 8.8, or `docs/differences.md` lists the difference.
+//! Directive values and `INFO` fields match Redis 8.8, or `docs/reference/compatibility.md` lists the difference.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 
 use quoris_tests::binaries::root;
+use quoris_tests::client::{RespConnection, query, query_text, text};
 use quoris_tests::node::Node;
 use quoris_tests::oracle::Redis;
-use quoris_tests::client::{RespConnection, query, query_text, text};
 
 /// Directives that the test cannot change without losing its connection or affecting the machine.
 const UNTOUCHED: [&str; 10] = [

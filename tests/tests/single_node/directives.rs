@@ -3,9 +3,9 @@
 
 use std::fs;
 
+use quoris_tests::client::{RespConnection, query, query_text, text};
 use quoris_tests::node::Node;
 use quoris_tests::oracle::Redis;
-use quoris_tests::client::{RespConnection, query, query_text, text};
 
 #[test]
 fn all_redis_and_valkey_directives_are_known() {

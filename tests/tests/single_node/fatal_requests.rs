@@ -1,10 +1,10 @@
 //! No request crashes or exhausts a node, and whatever it has accepted is there after a restart.
 
 use quoris_resp::Reply;
+use quoris_tests::client::{RespConnection, info, query_text, text};
 use quoris_tests::cluster::Cluster;
 use quoris_tests::node::Node;
 use quoris_tests::wait;
-use quoris_tests::client::{RespConnection, info, query_text, text};
 
 const OOM: &str = "OOM command not allowed when used memory > 'maxmemory'.";
 const MB: u64 = 1 << 20;
@@ -40,7 +40,9 @@ fn restart(node: &mut Node) {
     let keys = query_text(node.address(), "DBSIZE");
     node.kill();
     node.restart();
-    wait::until("the log is replayed", || (query_text(node.address(), "DBSIZE") == keys).then_some(()));
+    wait::until("the log is replayed", || {
+        (query_text(node.address(), "DBSIZE") == keys).then_some(())
+    });
 }
 
 #[test]
@@ -118,7 +120,10 @@ fn a_write_beyond_the_limit_of_the_process_is_not_proposed() {
         let mut node = limited(400, arguments);
         assert!(query_text(node.address(), "SETBIT b 4294967295 1").contains(OOM));
         let script = ["EVAL", "redis.call('setbit', 'b', 4294967295, 1)", "0"];
-        assert!(text(&RespConnection::connect(node.address()).unwrap().call(&script).unwrap()).contains(OOM));
+        assert!(
+            text(&RespConnection::connect(node.address()).unwrap().call(&script).unwrap())
+                .contains(OOM)
+        );
         let replies = pipeline(&node, (0..100).map(|n| format!("SETRANGE k:{n} 10000000 x")));
         assert!((30..100).contains(&refused(&replies)), "{}", refused(&replies));
         restart(&mut node);

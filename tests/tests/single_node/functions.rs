@@ -3,9 +3,9 @@
 use std::net::SocketAddr;
 
 use quoris_resp::{Reply, encode_command};
+use quoris_tests::client::{RespConnection, text};
 use quoris_tests::node::Node;
 use quoris_tests::oracle::Redis;
-use quoris_tests::client::{RespConnection, text};
 
 const LIBRARY: &[u8] = b"#!lua name=mylib\nredis.register_function{function_name='f', \
     callback=function(keys, args) return 'caf\xe9 ' .. args[1] end, flags={'no-writes'}}";

@@ -11,9 +11,9 @@ use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;
 
 use quoris_tests::certificates::Authority;
+use quoris_tests::client::{RespConnection, query_text, text};
 use quoris_tests::node::Node;
 use quoris_tests::ports::free_port;
-use quoris_tests::client::{RespConnection, query_text, text};
 use quoris_tests::{http, wait};
 use serde_json::json;
 
@@ -115,7 +115,10 @@ fn unauthenticated_connections_do_not_hold_client_slots() {
     // The limit holds for a connection that was accepted while there was room.
     let full = "ERR max number of clients reached";
     assert_eq!(text(&late.call(&["AUTH", PASSWORD]).unwrap()), full);
-    assert_eq!(text(&RespConnection::connect(target.node.address()).unwrap().reply().unwrap()), full);
+    assert_eq!(
+        text(&RespConnection::connect(target.node.address()).unwrap().reply().unwrap()),
+        full
+    );
 }
 
 #[test]

@@ -1,8 +1,8 @@
 //! Memory accounting and active defragmentation with the real allocator.
 
+use quoris_tests::client::{RespConnection, info, query_text};
 use quoris_tests::node::Node;
 use quoris_tests::wait;
-use quoris_tests::client::{RespConnection, info, query_text};
 
 /// 20 MB of strings, and as much in lists.
 const FILL: &str = "local value = string.rep('x', 500) for i = 1, 40000 do
@@ -12,7 +12,8 @@ const THIN_OUT: &str =
     "for i = 1, 40000 do if i % 8 > 0 then redis.call('del', 's' .. i, 'l' .. i) end end";
 
 fn run(node: &Node, script: &str) {
-    let reply = RespConnection::connect(node.address()).unwrap().call(&["EVAL", script, "0"]).unwrap();
+    let reply =
+        RespConnection::connect(node.address()).unwrap().call(&["EVAL", script, "0"]).unwrap();
     assert!(reply.is_null(), "{reply:?}");
 }
 

@@ -8,9 +8,9 @@
 use std::net::SocketAddr;
 
 use quoris_resp::Reply;
+use quoris_tests::client::{RespConnection, text};
 use quoris_tests::node::Node;
 use quoris_tests::oracle::Redis;
-use quoris_tests::client::{RespConnection, text};
 
 fn connect(address: SocketAddr) -> RespConnection {
     RespConnection::connect(address).expect("the server listens")
@@ -82,11 +82,17 @@ fn migrate_honors_copy_and_replace() {
     call(&mut target_conn, "SET a old");
     let busy = "ERR Target instance replied with error: BUSYKEY Target key name already exists.";
     // Keys without a conflict have moved; the others stay.
-    assert_eq!(call(&mut source_conn, &format!("MIGRATE 127.0.0.1 {port} '' 0 5000 KEYS a b")), busy);
+    assert_eq!(
+        call(&mut source_conn, &format!("MIGRATE 127.0.0.1 {port} '' 0 5000 KEYS a b")),
+        busy
+    );
     assert_eq!(call(&mut source_conn, "EXISTS a"), "1");
     assert_eq!(call(&mut source_conn, "EXISTS b"), "0");
     assert_eq!(call(&mut target_conn, "GET b"), "2");
-    assert_eq!(call(&mut source_conn, &format!("MIGRATE 127.0.0.1 {port} a 0 5000 COPY REPLACE")), "OK");
+    assert_eq!(
+        call(&mut source_conn, &format!("MIGRATE 127.0.0.1 {port} a 0 5000 COPY REPLACE")),
+        "OK"
+    );
     assert_eq!(call(&mut source_conn, "GET a"), "1");
     assert_eq!(call(&mut target_conn, "GET a"), "1");
 }

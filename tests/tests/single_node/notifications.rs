@@ -3,9 +3,9 @@
 use std::net::SocketAddr;
 
 use quoris_resp::Reply;
+use quoris_tests::client::{RespConnection, query, text};
 use quoris_tests::node::Node;
 use quoris_tests::oracle::Redis;
-use quoris_tests::client::{RespConnection, query, text};
 
 /// Command sequences, each of which runs on an empty server.
 const SEQUENCES: &[&str] = &[

@@ -1,9 +1,9 @@
 //! Persistence across crashes and graceful shutdowns of the process.
 
 use quoris_resp::Reply;
+use quoris_tests::client::{RespConnection, query, text};
 use quoris_tests::node::Node;
 use quoris_tests::wait;
-use quoris_tests::client::{RespConnection, query, text};
 
 /// Writes several data types, kills the process right after the last acknowledgment, and checks the
 /// data after a restart.

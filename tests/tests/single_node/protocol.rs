@@ -3,9 +3,9 @@
 use std::net::SocketAddr;
 
 use quoris_resp::Reply;
+use quoris_tests::client::{RespConnection, query, text};
 use quoris_tests::node::Node;
 use quoris_tests::oracle::Redis;
-use quoris_tests::client::{RespConnection, query, text};
 
 use super::protocol_cases::{self, Case, ConnectionState};
 
@@ -54,14 +54,21 @@ fn check_both(rows: &[Case], arguments: &[&str]) {
     }
     let node = Node::start(arguments);
     check("node", node.address(), rows, Delivery::AtOnce);
-    let staying: Vec<Case> = rows.iter().copied().filter(|row| row.2 == ConnectionState::Open).collect();
+    let staying: Vec<Case> =
+        rows.iter().copied().filter(|row| row.2 == ConnectionState::Open).collect();
     query(node.address(), "FLUSHALL").expect("the node answers");
     check("node", node.address(), &staying, Delivery::ByteByByte);
 }
 
 #[test]
 fn framing_inline_requests_and_errors_match_redis() {
-    let rows = [protocol_cases::FRAMES, protocol_cases::INLINE, protocol_cases::REFUSED, protocol_cases::ARGUMENTS, protocol_cases::HANDSHAKES];
+    let rows = [
+        protocol_cases::FRAMES,
+        protocol_cases::INLINE,
+        protocol_cases::REFUSED,
+        protocol_cases::ARGUMENTS,
+        protocol_cases::HANDSHAKES,
+    ];
     check_both(&rows.concat(), &[]);
 }
 

@@ -80,11 +80,7 @@ pub const ARGUMENTS: &[Case] = &[
     (b"SET a 1 EX\r\n", b"-ERR syntax error\r\n", Open),
     (b"SET a 1 NX XX\r\n", b"-ERR syntax error\r\n", Open),
     (b"SET a 1 EX 0\r\n", b"-ERR invalid expire time in 'set' command\r\n", Open),
-    (
-        b"SET a 1 EX 9223372036854775807\r\n",
-        b"-ERR invalid expire time in 'set' command\r\n",
-        Open,
-    ),
+    (b"SET a 1 EX 9223372036854775807\r\n", b"-ERR invalid expire time in 'set' command\r\n", Open),
     (b"SET a 1 EX x\r\n", b"-ERR value is not an integer or out of range\r\n", Open),
     (b"EXISTS a\r\n", b":0\r\n", Open),
     (

@@ -4,9 +4,9 @@ use std::fs;
 use std::path::PathBuf;
 
 use quoris_resp::Reply;
+use quoris_tests::client::{RespConnection, query, text};
 use quoris_tests::node::Node;
 use quoris_tests::oracle::Redis;
-use quoris_tests::client::{RespConnection, query, text};
 
 const WRITES: [&[&str]; 12] = [
     &["SET", "text", "a\0b"],

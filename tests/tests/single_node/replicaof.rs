@@ -4,11 +4,11 @@ use std::io::Write as _;
 use std::net::{SocketAddr, TcpListener, TcpStream};
 
 use quoris_resp::encode_command;
-use quoris_tests::replica_check::{RandomWrites, dump_keyspace};
+use quoris_tests::client::{RespConnection, info, query_text};
 use quoris_tests::node::Node;
 use quoris_tests::oracle::Redis;
+use quoris_tests::replica_check::{RandomWrites, dump_keyspace};
 use quoris_tests::wait;
-use quoris_tests::client::{RespConnection, info, query_text};
 
 /// An RDB file with the key `k`, without its trailer.
 const RDB_PREFIX: &[u8] = b"REDIS0011\xfe\0\0\x01k\x01v";
@@ -20,7 +20,9 @@ fn follow(node: SocketAddr, master: SocketAddr) {
 }
 
 fn wait_for_reply(node: SocketAddr, line: &str, part: &str) {
-    wait::until(&format!("{line} says {part}"), || query_text(node, line).contains(part).then_some(()));
+    wait::until(&format!("{line} says {part}"), || {
+        query_text(node, line).contains(part).then_some(())
+    });
 }
 
 /// Starts a fake master that has accepted the handshake and sent `RDB_PREFIX`.
@@ -28,7 +30,12 @@ fn scripted_master(node: SocketAddr) -> TcpStream {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     follow(node, listener.local_addr().unwrap());
     let (mut master, _) = listener.accept().unwrap();
-    write!(master, "+OK\r\n+OK\r\n+FULLRESYNC a 0\r\n\n${}\r\n", RDB_PREFIX.len() + RDB_TRAILER.len()).unwrap();
+    write!(
+        master,
+        "+OK\r\n+OK\r\n+FULLRESYNC a 0\r\n\n${}\r\n",
+        RDB_PREFIX.len() + RDB_TRAILER.len()
+    )
+    .unwrap();
     master.write_all(RDB_PREFIX).unwrap();
     master
 }
@@ -49,7 +56,8 @@ fn replicates_master_and_keeps_data_after_promotion() {
         let (ours, mut writes) = (node.address(), RandomWrites::new(7));
         let mut conn = RespConnection::connect(master).unwrap();
         // No pipelining: Valkey 9.1 stalls in a long pipeline of these writes, some of which block.
-        let mut write = |conn: &mut RespConnection| (0..1000).for_each(|_| writes.send(conn, 1).unwrap());
+        let mut write =
+            |conn: &mut RespConnection| (0..1000).for_each(|_| writes.send(conn, 1).unwrap());
         write(&mut conn);
         follow(ours, master);
         for (db, event) in [("3", "PUBLISH a b"), ("0", "CLIENT KILL TYPE replica")] {
@@ -57,16 +65,22 @@ fn replicates_master_and_keeps_data_after_promotion() {
             query_text(master, event);
             conn.call(&["SELECT", db]).unwrap();
             write(&mut conn);
-            wait::until("both are equal", || (dump_keyspace(ours) == dump_keyspace(master)).then_some(()));
+            wait::until("both are equal", || {
+                (dump_keyspace(ours) == dump_keyspace(master)).then_some(())
+            });
         }
         assert_eq!(info(master, "sync_full"), Some(1));
         assert!(query_text(ours, "SET mine 1").starts_with("READONLY "));
-        assert!(query_text(ours, "EVAL return(redis.call('set','mine',1)) 0").contains("READONLY "));
+        assert!(
+            query_text(ours, "EVAL return(redis.call('set','mine',1)) 0").contains("READONLY ")
+        );
         assert_eq!(query_text(ours, "REPLICAOF NO ONE"), "OK");
         assert_eq!([ours, master].map(|server| query_text(server, "SET mine 1")), ["OK", "OK"]);
         node.kill();
         node.restart();
-        wait::until("both are equal", || (dump_keyspace(ours) == dump_keyspace(master)).then_some(()));
+        wait::until("both are equal", || {
+            (dump_keyspace(ours) == dump_keyspace(master)).then_some(())
+        });
     }
 }
 

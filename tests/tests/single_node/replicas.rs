@@ -2,12 +2,12 @@
 
 use std::fs;
 
-use quoris_tests::replica_check::{dump_keyspace, write};
+use quoris_tests::client::{RespConnection, query, text};
 use quoris_tests::node::Node;
 use quoris_tests::oracle::Redis;
+use quoris_tests::replica_check::{dump_keyspace, write};
 use quoris_tests::subprocess::run;
 use quoris_tests::wait;
-use quoris_tests::client::{RespConnection, query, text};
 
 /// The data written before a replica attaches, with its database.
 const INITIAL_DATA: [(&str, &[&str]); 9] = [

@@ -4,9 +4,9 @@
 use std::net::SocketAddr;
 
 use quoris_resp::Reply;
+use quoris_tests::client::{RespConnection, text};
 use quoris_tests::node::Node;
 use quoris_tests::oracle::Redis;
-use quoris_tests::client::{RespConnection, text};
 
 /// The requests whose traces and statistics are compared.
 const OBSERVED_REQUESTS: &[&str] = &[

@@ -1,8 +1,8 @@
 //! No script crashes or exhausts a node, either when it first runs or when the log is replayed.
 
 use quoris_resp::Reply;
-use quoris_tests::node::Node;
 use quoris_tests::client::{RespConnection, query_text, text};
+use quoris_tests::node::Node;
 
 /// Starts a node whose address space is limited, so that an unbounded allocation aborts it.
 fn limited_node() -> Node {

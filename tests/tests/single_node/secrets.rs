@@ -5,9 +5,9 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
+use quoris_tests::client::{RespConnection, query_text, text};
 use quoris_tests::node::Node;
 use quoris_tests::subprocess::{cli, run, run_command};
-use quoris_tests::client::{RespConnection, query_text, text};
 use quoris_tests::{binaries, wait};
 
 /// `path` and everything below it that group or others can access.
@@ -61,12 +61,12 @@ fn a_shared_directory_keeps_its_mode() {
 #[test]
 fn passwords_are_read_from_files_and_stay_there() {
     let dir = tempfile::tempdir().unwrap();
-    let [password, conf] = ["password", "quoris.conf"].map(|name| dir.path().join(name));
+    let [password, config_file] = ["password", "quoris.conf"].map(|name| dir.path().join(name));
     fs::write(&password, "two words\n").unwrap();
     let file = password.to_str().unwrap();
-    fs::write(&conf, format!("requirepass-file {file}\nmasterauth-file {file}\n")).unwrap();
+    fs::write(&config_file, format!("requirepass-file {file}\nmasterauth-file {file}\n")).unwrap();
     // The configuration file has to be the first argument.
-    let launcher = format!("exec \"$0\" {} \"$@\"", conf.display());
+    let launcher = format!("exec \"$0\" {} \"$@\"", config_file.display());
     let node = Node::start_with_launcher(&["sh", "-c", &launcher], &[]);
     let address = node.address().to_string();
 
@@ -75,8 +75,8 @@ fn passwords_are_read_from_files_and_stay_there() {
     let masterauth = conn.call(&["CONFIG", "GET", "masterauth"]).unwrap();
     assert_eq!(text(&masterauth.as_slice().unwrap()[1]), "two words");
     assert_eq!(text(&conn.call(&["CONFIG", "REWRITE"]).unwrap()), "OK");
-    assert!(!fs::read_to_string(&conf).unwrap().contains("two words"));
-    assert!(exposed(&conf).is_empty());
+    assert!(!fs::read_to_string(&config_file).unwrap().contains("two words"));
+    assert!(exposed(&config_file).is_empty());
 
     let ping = |variable: (&str, &str), flags: &[&str]| {
         let mut command = Command::new(binaries::cli());
@@ -103,7 +103,8 @@ fn an_unusable_password_file_is_an_error() {
         let tool = cli(&["ping", "--password-file", file, "127.0.0.1:1"]);
         assert!(tool.code == Some(2) && tool.stderr.contains(error), "{tool:?}");
     }
-    let both = Node::prepare(&[], &["--requirepass", "x", "--requirepass-file", "y"]).run_until_exit();
+    let both =
+        Node::prepare(&[], &["--requirepass", "x", "--requirepass-file", "y"]).run_until_exit();
     assert!(both.stderr.contains("requirepass is also set"), "{both:?}");
 }
 

@@ -2,9 +2,9 @@
 //! the replay of earlier ones.
 
 use quoris_resp::Reply;
+use quoris_tests::client::{RespConnection, query, text};
 use quoris_tests::node::Node;
 use quoris_tests::wait;
-use quoris_tests::client::{RespConnection, query, text};
 
 fn call(node: &Node, line: &str) -> String {
     match query(node.address(), line).expect("a reply") {
@@ -51,9 +51,7 @@ fn lowering_databases_hides_no_keys() {
     node.kill();
     node.set_arguments(&["--databases", "4"]);
     node.restart();
-    wait::until("the rejected change is logged", || {
-        node.log().contains("databases").then_some(())
-    });
+    wait::until("the rejected change is logged", || node.log().contains("databases").then_some(()));
     assert_eq!(last_reply(&node, &[&["SELECT", "18"], &["GET", "key"]]), "here");
     assert_eq!(last_reply(&node, &[&["SELECT", "18"], &["FLUSHDB"]]), "OK");
     node.kill();

@@ -1,9 +1,9 @@
 //! Compatibility with redis-cli and redis-benchmark.
 
 use quoris_resp::encode_command;
+use quoris_tests::client::{query, text};
 use quoris_tests::node::Node;
 use quoris_tests::subprocess::run;
-use quoris_tests::client::{query, text};
 
 fn port_of(node: &Node) -> String {
     node.address().port().to_string()
@@ -76,7 +76,8 @@ fn redis_benchmark_runs_default_suite() {
     assert!(!result.stderr.contains("rror"), "{result:#?}");
     let output = result.success().replace('\r', "\n");
     for name in ["PING_INLINE", "SET", "GET", "LPUSH", "HSET", "ZADD", "LRANGE_600", "MSET"] {
-        let line = output.lines().find(|line| line.starts_with(name) && line.contains("per second"));
+        let line =
+            output.lines().find(|line| line.starts_with(name) && line.contains("per second"));
         assert!(line.is_some(), "{name}: {output}");
     }
     assert_eq!(text(&query(node.address(), "TYPE mylist").expect("a reply")), "list");

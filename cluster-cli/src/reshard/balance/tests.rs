@@ -3,7 +3,7 @@
 use proptest::prelude::*;
 
 use super::*;
-use crate::view::{SLOT_COUNT, slot_count, format_slots};
+use crate::view::{SLOT_COUNT, format_slots, slot_count};
 
 /// Builds an owner table from `(exclusive end, owner)` runs that cover all slots.
 fn owners(runs: &[(usize, usize)]) -> Owners {
@@ -32,7 +32,10 @@ fn after(owners: &Owners, moves: &[Move]) -> Owners {
 }
 
 fn texts(moves: &[Move]) -> Vec<String> {
-    moves.iter().map(|one| format!("{}>{} {}", one.from, one.to, format_slots(&one.slots))).collect()
+    moves
+        .iter()
+        .map(|one| format!("{}>{} {}", one.from, one.to, format_slots(&one.slots)))
+        .collect()
 }
 
 #[test]

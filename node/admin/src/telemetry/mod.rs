@@ -10,8 +10,8 @@
 //! does not accept in time is dropped, and the loss is logged.
 
 mod collector;
-mod queue;
 mod otlp;
+mod queue;
 
 use std::fs;
 use std::io;
@@ -23,7 +23,7 @@ use tokio::sync::oneshot;
 use tokio::time::{MissedTickBehavior, interval};
 
 use self::collector::Collector;
-pub use self::queue::{ExportQueue, LogRecord, ExportBatch};
+pub use self::queue::{ExportBatch, ExportQueue, LogRecord};
 use crate::node_registry::{NodeRegistry, NodeStatus};
 
 /// Interval between exports of logs and traces.
@@ -70,13 +70,27 @@ pub fn host_name() -> String {
 ///
 /// # Errors
 /// Fails if the runtime or the thread cannot be created.
-#[expect(clippy::disallowed_methods, reason = "a separate thread keeps this work off the node threads")]
-pub fn start_exporter(endpoint: &str, context: ExporterContext, queue: ExportQueue, registry: NodeRegistry) -> io::Result<ExporterHandle> {
+#[expect(
+    clippy::disallowed_methods,
+    reason = "a separate thread keeps this work off the node threads"
+)]
+pub fn start_exporter(
+    endpoint: &str,
+    context: ExporterContext,
+    queue: ExportQueue,
+    registry: NodeRegistry,
+) -> io::Result<ExporterHandle> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let (stop, stopped) = oneshot::channel();
     let started_ns = (context.unix_us)() * 1000;
-    let exporter =
-        OtlpExporter { collector: Collector::new(endpoint), context, queue, registry, started_ns, last_error: None };
+    let exporter = OtlpExporter {
+        collector: Collector::new(endpoint),
+        context,
+        queue,
+        registry,
+        started_ns,
+        last_error: None,
+    };
     let thread = std::thread::Builder::new().name("telemetry".to_owned());
     let thread = thread.spawn(move || runtime.block_on(exporter.run(stopped)))?;
     Ok(ExporterHandle { thread, stop })
@@ -118,7 +132,10 @@ impl OtlpExporter {
     async fn export_queued(&mut self) {
         let ExportBatch { lines, traces, dropped: lost } = self.queue.take();
         if lost > 0 {
-            tracing::warn!(dropped = lost, "telemetry queue overflowed; dropped log records and traces");
+            tracing::warn!(
+                dropped = lost,
+                "telemetry queue overflowed; dropped log records and traces"
+            );
         }
         if !lines.is_empty() {
             self.post("/v1/logs", &otlp::logs(&self.context, lines)).await;
@@ -153,7 +170,7 @@ impl OtlpExporter {
             Ok(()) => {}
             Err(error) => {
                 if self.last_error.as_ref() != Some(&error) {
-                    tracing::warn!(collector = %self.collector, error = %error, "failed to export telemetry");
+                    tracing::warn!(collector = %self.collector, %error, "failed to export telemetry");
                 }
                 self.last_error = Some(error);
             }

@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
 use quoris_gateway::metrics::{Kind, Metric, Sample, Value as Found};
-use quoris_gateway::observe::traces::{TraceStep, Trace};
+use quoris_gateway::observe::traces::{Trace, TraceStep};
 use serde_json::{Value, json};
 
-use super::{LogRecord, ExporterContext};
+use super::{ExporterContext, LogRecord};
 
 /// Aggregation temporality: counters and histograms accumulate from process start.
 const CUMULATIVE: u8 = 2;
@@ -149,7 +149,13 @@ fn point(value: Found) -> Value {
 }
 
 /// Wraps `items` in the resource and scope objects that every OTLP request has.
-fn envelope(context: &ExporterContext, resource_key: &str, within: &str, items_key: &str, items: &[Value]) -> Value {
+fn envelope(
+    context: &ExporterContext,
+    resource_key: &str,
+    within: &str,
+    items_key: &str,
+    items: &[Value],
+) -> Value {
     let resource = attributes([
         ("service.name", "quoris".to_owned()),
         ("service.version", context.version.to_owned()),

@@ -39,13 +39,13 @@ use std::str::FromStr;
 use std::sync::Arc;
 
 use quoris_consensus::{GroupId, RaftId, Secret};
+use quoris_env::Entropy;
 use quoris_storage::{
     DataDir, Disk, IdentityError, Meta, MetaError, read_file, replace_private_file,
 };
 use quoris_topology::{
     Address, ClusterId, NodeId, Plan, PlanError, PlannedShard, ShardId, Topology,
 };
-use quoris_world::Entropy;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
@@ -84,10 +84,7 @@ pub enum FormationError {
     Identity(#[from] IdentityError),
     /// The formation file is missing, malformed or belongs to another node.
     #[error("{path}: {problem}; restore it from a backup, or empty the data directory and add the node again", path = path.display())]
-    Corrupt {
-        path: PathBuf,
-        problem: String,
-    },
+    Corrupt { path: PathBuf, problem: String },
     /// The node's configured address is invalid.
     #[error("invalid node address: {0}; check port, cluster-port and cluster-announce-*")]
     Address(PlanError),
@@ -148,8 +145,7 @@ impl Formation {
             let plan = standalone_plan(me, address)?;
             let seen = stored_topology(meta)?.and_then(|seen| seen.cluster_id());
             if let Some(cluster) = seen.filter(|cluster| *cluster != plan.cluster_id) {
-                let error =
-                    format!("missing, although this node is a member of cluster {cluster}");
+                let error = format!("missing, although this node is a member of cluster {cluster}");
                 return Err(FormationError::Corrupt { path, problem: error });
             }
             let secret = secret.map_or_else(|| own_secret(meta, entropy), Ok)?;

@@ -24,8 +24,12 @@ const DIRECTIVES: &[Directive] = &[
          subdirectory of `dir` (`node-2`, `node-3`, ...).",
     )
     .immutable(),
-    flag("cluster-enabled", true, "Enable the `CLUSTER` commands. With `no` they return an error, as in Redis.")
-        .immutable(),
+    flag(
+        "cluster-enabled",
+        true,
+        "Enable the `CLUSTER` commands. With `no` they return an error, as in Redis.",
+    )
+    .immutable(),
     flag(
         "cluster-require-join",
         false,

@@ -27,7 +27,8 @@ const PROCESS: &str = "Quoris does not manage this process setting";
 const SYSLOG: &str = "logs are written to a file or to standard output, see logfile";
 const ARRAYS: &str = "arrays and vector sets are not supported";
 const MIGRATION: &str = "slot migration does its own pacing, see migration-max-bytes-per-sec";
-const ANNOUNCED: &str = "use cluster-announce-hostname, cluster-announce-port and the related directives";
+const ANNOUNCED: &str =
+    "use cluster-announce-hostname, cluster-announce-port and the related directives";
 const PRODUCERS: &str = "set it per stream with XCFGSET";
 const SLOWLOG: &str = "the slow log keeps up to 32 arguments of 128 bytes each";
 const TCP: &str = "only standard TCP connections are supported";
@@ -46,7 +47,8 @@ const DIRECTIVES: &[Directive] = &[
         "Snapshot schedule, as pairs of seconds and changes.",
     )
     .ignored(SNAPSHOTS),
-    flag("stop-writes-on-bgsave-error", true, "Reject writes after a failed background save.").ignored(SNAPSHOTS),
+    flag("stop-writes-on-bgsave-error", true, "Reject writes after a failed background save.")
+        .ignored(SNAPSHOTS),
     flag("rdbchecksum", true, "Add a checksum to RDB files.").immutable().ignored(RDB),
     flag("rdb-save-incremental-fsync", true, "Sync RDB files incrementally.").ignored(RDB),
     integer(
@@ -64,15 +66,37 @@ const DIRECTIVES: &[Directive] = &[
     )
     .ignored(TESTS),
     flag("rdb-del-sync-files", false, "Delete RDB files used for replication.").ignored(RAFT),
-    choice("sanitize-dump-payload", &["no", "yes", "clients"], "no", "Fully validate `RESTORE` payloads.")
-        .ignored("payloads are always validated"),
+    choice(
+        "sanitize-dump-payload",
+        &["no", "yes", "clients"],
+        "no",
+        "Fully validate `RESTORE` payloads.",
+    )
+    .ignored("payloads are always validated"),
     // The append-only file.
     flag("no-appendfsync-on-rewrite", false, "Skip fsync during AOF rewrites.").ignored(AOF),
-    integer("auto-aof-rewrite-percentage", I32, 100, "AOF growth in percent that triggers a rewrite.").ignored(AOF),
-    memory("auto-aof-rewrite-min-size", I64, 64 << 20, "Minimum AOF size for an automatic rewrite.").ignored(AOF),
+    integer(
+        "auto-aof-rewrite-percentage",
+        I32,
+        100,
+        "AOF growth in percent that triggers a rewrite.",
+    )
+    .ignored(AOF),
+    memory(
+        "auto-aof-rewrite-min-size",
+        I64,
+        64 << 20,
+        "Minimum AOF size for an automatic rewrite.",
+    )
+    .ignored(AOF),
     flag("aof-rewrite-incremental-fsync", true, "Sync AOF rewrites incrementally.").ignored(AOF),
-    integer("aof-load-corrupt-tail-max-size", I64, 0, "Maximum size of a corrupt AOF tail to discard.")
-        .ignored("corruption before the end of the log is never skipped"),
+    integer(
+        "aof-load-corrupt-tail-max-size",
+        I64,
+        0,
+        "Maximum size of a corrupt AOF tail to discard.",
+    )
+    .ignored("corruption before the end of the log is never skipped"),
     flag("aof-use-rdb-preamble", true, "Start the AOF with an RDB snapshot.").ignored(AOF),
     flag("aof-timestamp-enabled", false, "Write timestamps to the AOF.")
         .ignored("the log always has timestamps"),
@@ -85,12 +109,26 @@ const DIRECTIVES: &[Directive] = &[
     )
     .alias("slaveof")
     .immutable()
-    .rejected("it would replace the data on every restart, send REPLICAOF to the running node instead"),
-    memory("replica-full-sync-buffer-limit", I64, 0, "Size of a replica's buffer during a full resync.")
+    .rejected(
+        "it would replace the data on every restart, send REPLICAOF to the running node instead",
+    ),
+    memory(
+        "replica-full-sync-buffer-limit",
+        I64,
+        0,
+        "Size of a replica's buffer during a full resync.",
+    )
+    .ignored(RAFT),
+    flag("repl-diskless-sync", true, "Send full resyncs without writing an RDB file.")
         .ignored(RAFT),
-    flag("repl-diskless-sync", true, "Send full resyncs without writing an RDB file.").ignored(RAFT),
     integer("repl-diskless-sync-delay", I32, 5, "Seconds to wait for more replicas.").ignored(RAFT),
-    integer("repl-diskless-sync-max-replicas", I32, 0, "Number of replicas that ends the diskless sync delay.").ignored(RAFT),
+    integer(
+        "repl-diskless-sync-max-replicas",
+        I32,
+        0,
+        "Number of replicas that ends the diskless sync delay.",
+    )
+    .ignored(RAFT),
     choice(
         "repl-diskless-load",
         &["disabled", "on-empty-db", "swapdb", "flushdb"],
@@ -98,21 +136,30 @@ const DIRECTIVES: &[Directive] = &[
         "Load full resyncs without writing an RDB file.",
     )
     .ignored(RAFT),
-    flag("repl-disable-tcp-nodelay", false, "Disable `TCP_NODELAY` on replication links.").ignored(RAFT),
+    flag("repl-disable-tcp-nodelay", false, "Disable `TCP_NODELAY` on replication links.")
+        .ignored(RAFT),
     integer("replica-priority", I32, 100, "Priority of a replica for promotion.")
         .alias("slave-priority")
         .ignored(FAILOVER),
     flag("replica-read-only", true, "Reject writes on replicas.")
         .alias("slave-read-only")
         .ignored("only leaders accept writes"),
-    flag("replica-serve-stale-data", true, "Serve reads on a replica that is disconnected from its master.")
-        .alias("slave-serve-stale-data")
-        .ignored("followers serve reads on connections that have sent READONLY"),
+    flag(
+        "replica-serve-stale-data",
+        true,
+        "Serve reads on a replica that is disconnected from its master.",
+    )
+    .alias("slave-serve-stale-data")
+    .ignored("followers serve reads on connections that have sent READONLY"),
     flag("replica-ignore-maxmemory", true, "Do not evict on replicas.")
         .alias("slave-ignore-maxmemory")
         .ignored("only leaders evict"),
-    flag("replica-ignore-disk-write-errors", false, "Keep a replica running after disk write errors.")
-        .ignored("a node never acknowledges writes that it cannot persist"),
+    flag(
+        "replica-ignore-disk-write-errors",
+        false,
+        "Keep a replica running after disk write errors.",
+    )
+    .ignored("a node never acknowledges writes that it cannot persist"),
     flag("replica-lazy-flush", false, "Flush in the background before a full sync.")
         .alias("slave-lazy-flush")
         .ignored(LAZY),
@@ -123,12 +170,22 @@ const DIRECTIVES: &[Directive] = &[
     integer("replica-announce-port", PORT, 0, "Advertised port of a replica.")
         .alias("slave-announce-port")
         .ignored("see cluster-announce-port"),
-    integer("min-replicas-to-write", I32, 0, "Minimum number of connected replicas required for writes.")
-        .alias("min-slaves-to-write")
-        .ignored("every write is committed on a quorum before it is acknowledged"),
-    integer("min-replicas-max-lag", I32, 10, "Maximum replication lag in seconds for `min-replicas-to-write`.")
-        .alias("min-slaves-max-lag")
-        .ignored(RAFT),
+    integer(
+        "min-replicas-to-write",
+        I32,
+        0,
+        "Minimum number of connected replicas required for writes.",
+    )
+    .alias("min-slaves-to-write")
+    .ignored("every write is committed on a quorum before it is acknowledged"),
+    integer(
+        "min-replicas-max-lag",
+        I32,
+        10,
+        "Maximum replication lag in seconds for `min-replicas-to-write`.",
+    )
+    .alias("min-slaves-max-lag")
+    .ignored(RAFT),
     choice(
         "propagation-error-behavior",
         &["ignore", "panic", "panic-on-replicas"],
@@ -150,29 +207,53 @@ const DIRECTIVES: &[Directive] = &[
         .ignored("nodes never move between shards automatically"),
     flag("cluster-allow-replica-migration", true, "Let replicas migrate to other masters.")
         .ignored("nodes never move between shards automatically"),
-    memory("cluster-link-sendbuf-limit", I64, 0, "Send buffer limit of a cluster bus link.").ignored(RAFT),
+    memory("cluster-link-sendbuf-limit", I64, 0, "Send buffer limit of a cluster bus link.")
+        .ignored(RAFT),
     text("cluster-announce-human-nodename", "", "Name of the node in logs.")
         .ignored("logs identify nodes by ID"),
     // Memory.
     flag("lazyfree-lazy-eviction", false, "Free evicted keys in the background.").ignored(LAZY),
     flag("lazyfree-lazy-expire", false, "Free expired keys in the background.").ignored(LAZY),
-    flag("lazyfree-lazy-server-del", false, "Free overwritten values in the background.").ignored(LAZY),
+    flag("lazyfree-lazy-server-del", false, "Free overwritten values in the background.")
+        .ignored(LAZY),
     flag("lazyfree-lazy-user-del", false, "Make `DEL` behave like `UNLINK`.").ignored(LAZY),
-    flag("lazyfree-lazy-user-flush", false, "Make `FLUSHALL` and `FLUSHDB` asynchronous by default.").ignored(LAZY),
+    flag(
+        "lazyfree-lazy-user-flush",
+        false,
+        "Make `FLUSHALL` and `FLUSHDB` asynchronous by default.",
+    )
+    .ignored(LAZY),
     integer("maxmemory-eviction-tenacity", (0, 100), 10, "Effort spent in each eviction cycle.")
         .ignored("evictions are ordinary log entries"),
-    integer("active-defrag-threshold-upper", (0, 1000), 100, "Fragmentation percentage that triggers maximum effort.").ignored(DEFRAG),
-    integer("active-defrag-cycle-min", (1, 99), 1, "Minimum CPU percentage for defragmentation.").ignored(DEFRAG),
-    integer("active-defrag-cycle-max", (1, 99), 25, "Maximum CPU percentage for defragmentation.").ignored(DEFRAG),
-    integer("active-defrag-max-scan-fields", (1, i64::MAX), 1000, "Maximum number of fields defragmented per step.")
+    integer(
+        "active-defrag-threshold-upper",
+        (0, 1000),
+        100,
+        "Fragmentation percentage that triggers maximum effort.",
+    )
+    .ignored(DEFRAG),
+    integer("active-defrag-cycle-min", (1, 99), 1, "Minimum CPU percentage for defragmentation.")
         .ignored(DEFRAG),
-    flag("activerehashing", true, "Rehash in idle time.").ignored("each slot has its own small hash table"),
-    flag("jemalloc-bg-thread", true, "Enable jemalloc's background purging thread.").ignored(PROCESS),
+    integer("active-defrag-cycle-max", (1, 99), 25, "Maximum CPU percentage for defragmentation.")
+        .ignored(DEFRAG),
+    integer(
+        "active-defrag-max-scan-fields",
+        (1, i64::MAX),
+        1000,
+        "Maximum number of fields defragmented per step.",
+    )
+    .ignored(DEFRAG),
+    flag("activerehashing", true, "Rehash in idle time.")
+        .ignored("each slot has its own small hash table"),
+    flag("jemalloc-bg-thread", true, "Enable jemalloc's background purging thread.")
+        .ignored(PROCESS),
     flag("dynamic-hz", true, "Raise `hz` when many clients are connected.")
         .ignored("hz is always used as configured"),
     // Threads and processes.
     integer("io-threads", (1, 128), 1, "Number of I/O threads.").immutable().ignored(ONE_THREAD),
-    flag("io-threads-do-reads", false, "Use the I/O threads for reads.").immutable().ignored(ONE_THREAD),
+    flag("io-threads-do-reads", false, "Use the I/O threads for reads.")
+        .immutable()
+        .ignored(ONE_THREAD),
     flag("daemonize", false, "Run as a daemon.").immutable().ignored(SUPERVISOR),
     choice("supervised", &["upstart", "systemd", "auto", "no"], "no", "Service manager to notify.")
         .immutable()
@@ -201,7 +282,12 @@ const DIRECTIVES: &[Directive] = &[
     .ignored(PROCESS),
     flag("disable-thp", true, "Disable transparent huge pages.").immutable().ignored(PROCESS),
     flag("set-proc-title", true, "Change the process title.").immutable().ignored(PROCESS),
-    text("proc-title-template", "{title} {listen-addr} {server-mode}", "Template for the process title.").ignored(PROCESS),
+    text(
+        "proc-title-template",
+        "{title} {listen-addr} {server-mode}",
+        "Template for the process title.",
+    )
+    .ignored(PROCESS),
     integer("shutdown-timeout", I32, 10, "Seconds to wait for lagging replicas at shutdown.")
         .ignored("a leader transfers leadership before it shuts down"),
     special(
@@ -224,12 +310,24 @@ const DIRECTIVES: &[Directive] = &[
         .ignored("all received commands are parsed"),
     flag("crash-log-enabled", true, "Log a stack trace on a crash.").ignored(PROCESS),
     flag("crash-memcheck-enabled", true, "Test memory after a crash.").ignored(PROCESS),
-    integer("socket-mark-id", I64, 0, "Socket mark of listening sockets.").immutable().ignored(PROCESS),
+    integer("socket-mark-id", I64, 0, "Socket mark of listening sockets.")
+        .immutable()
+        .ignored(PROCESS),
     text("bind-source-addr", "", "Source address of outgoing connections.").ignored(PROCESS),
-    integer("max-new-connections-per-cycle", (1, 1000), 10, "Connections to accept per event loop cycle.")
-        .ignored("all pending connections are accepted"),
-    integer("max-new-tls-connections-per-cycle", (1, 1000), 1, "TLS connections to accept per event loop cycle.")
-        .ignored("TLS handshakes run on a separate thread"),
+    integer(
+        "max-new-connections-per-cycle",
+        (1, 1000),
+        10,
+        "Connections to accept per event loop cycle.",
+    )
+    .ignored("all pending connections are accepted"),
+    integer(
+        "max-new-tls-connections-per-cycle",
+        (1, 1000),
+        1,
+        "TLS connections to accept per event loop cycle.",
+    )
+    .ignored("TLS handshakes run on a separate thread"),
     flag("syslog-enabled", false, "Log to syslog.").immutable().ignored(SYSLOG),
     text("syslog-ident", "redis", "Syslog identity.").immutable().ignored(SYSLOG),
     choice(
@@ -241,40 +339,91 @@ const DIRECTIVES: &[Directive] = &[
     .immutable()
     .ignored(SYSLOG),
     flag("always-show-logo", false, "Print the logo.").immutable().ignored("there is no logo"),
-    text("ignore-warnings", "", "Startup warnings to suppress.").ignored("warnings never prevent startup"),
+    text("ignore-warnings", "", "Startup warnings to suppress.")
+        .ignored("warnings never prevent startup"),
     text("locale-collate", "", "Collation locale for `SORT ALPHA`.")
         .ignored("strings are compared bytewise so that all replicas agree"),
-    choice("enable-module-command", &["no", "yes", "local"], "no", "Which clients may use `MODULE`.")
-        .immutable()
-        .ignored(MODULES),
+    choice(
+        "enable-module-command",
+        &["no", "yes", "local"],
+        "no",
+        "Which clients may use `MODULE`.",
+    )
+    .immutable()
+    .ignored(MODULES),
     // Added in Redis 8.4 and later.
-    integer("array-slice-size", I32, 4096, "Number of positions in an array slice.").ignored(ARRAYS),
-    integer("array-sparse-kmax", I32, 10, "Maximum number of elements in a sparse array slice.").ignored(ARRAYS),
-    integer("array-sparse-kmin", I32, 5, "Minimum number of elements in a dense array slice.").ignored(ARRAYS),
+    integer("array-slice-size", I32, 4096, "Number of positions in an array slice.")
+        .ignored(ARRAYS),
+    integer("array-sparse-kmax", I32, 10, "Maximum number of elements in a sparse array slice.")
+        .ignored(ARRAYS),
+    integer("array-sparse-kmin", I32, 5, "Minimum number of elements in a dense array slice.")
+        .ignored(ARRAYS),
     flag("vset-force-single-threaded-execution", false, "Search vectors on one thread.")
         .ignored(ARRAYS),
-    integer("cluster-compatibility-sample-ratio", (0, 100), 0, "Percentage of commands checked for cluster compatibility.")
-        .ignored("a node always runs as a cluster"),
-    memory("cluster-slot-migration-handoff-max-lag-bytes", I64, 1 << 20, "Maximum lag at slot migration cutover.")
-        .ignored(MIGRATION),
-    integer("cluster-slot-migration-write-pause-timeout", I64, 10_000, "Maximum write pause at slot migration cutover.")
-        .ignored(MIGRATION),
+    integer(
+        "cluster-compatibility-sample-ratio",
+        (0, 100),
+        0,
+        "Percentage of commands checked for cluster compatibility.",
+    )
+    .ignored("a node always runs as a cluster"),
+    memory(
+        "cluster-slot-migration-handoff-max-lag-bytes",
+        I64,
+        1 << 20,
+        "Maximum lag at slot migration cutover.",
+    )
+    .ignored(MIGRATION),
+    integer(
+        "cluster-slot-migration-write-pause-timeout",
+        I64,
+        10_000,
+        "Maximum write pause at slot migration cutover.",
+    )
+    .ignored(MIGRATION),
     flag("hide-user-data-from-log", false, "Omit user data from crash reports.")
         .ignored("Quoris writes no crash reports"),
     flag("key-memory-histograms", false, "Collect histograms of key sizes.")
         .ignored("see CLUSTER SLOT-STATS and redis-cli --memkeys"),
-    integer("slowlog-entry-max-argc", I32, 32, "Maximum number of arguments per slow log entry.").ignored(SLOWLOG),
-    memory("slowlog-entry-max-string-len", I64, 128, "Maximum size of an argument in the slow log.").ignored(SLOWLOG),
-    integer("stream-idmp-duration", POSITIVE, 100, "Seconds for which idempotent stream producer IDs are retained.")
-        .rejected(PRODUCERS),
-    integer("stream-idmp-maxsize", POSITIVE, 100, "Maximum number of idempotent IDs retained per stream producer.").rejected(PRODUCERS),
+    integer("slowlog-entry-max-argc", I32, 32, "Maximum number of arguments per slow log entry.")
+        .ignored(SLOWLOG),
+    memory(
+        "slowlog-entry-max-string-len",
+        I64,
+        128,
+        "Maximum size of an argument in the slow log.",
+    )
+    .ignored(SLOWLOG),
+    integer(
+        "stream-idmp-duration",
+        POSITIVE,
+        100,
+        "Seconds for which idempotent stream producer IDs are retained.",
+    )
+    .rejected(PRODUCERS),
+    integer(
+        "stream-idmp-maxsize",
+        POSITIVE,
+        100,
+        "Maximum number of idempotent IDs retained per stream producer.",
+    )
+    .rejected(PRODUCERS),
     // Valkey directives.
-    integer("active-defrag-cycle-us", I32, 500, "Duration of a defragmentation cycle in microseconds.")
-        .ignored(DEFRAG),
-    text("cluster-announce-client-ipv4", "", "IPv4 address advertised only to clients.").rejected(ANNOUNCED),
-    text("cluster-announce-client-ipv6", "", "IPv6 address advertised only to clients.").rejected(ANNOUNCED),
-    integer("cluster-announce-client-port", PORT, 0, "Port advertised only to clients.").rejected(ANNOUNCED),
-    integer("cluster-announce-client-tls-port", PORT, 0, "TLS port advertised only to clients.").rejected(ANNOUNCED),
+    integer(
+        "active-defrag-cycle-us",
+        I32,
+        500,
+        "Duration of a defragmentation cycle in microseconds.",
+    )
+    .ignored(DEFRAG),
+    text("cluster-announce-client-ipv4", "", "IPv4 address advertised only to clients.")
+        .rejected(ANNOUNCED),
+    text("cluster-announce-client-ipv6", "", "IPv6 address advertised only to clients.")
+        .rejected(ANNOUNCED),
+    integer("cluster-announce-client-port", PORT, 0, "Port advertised only to clients.")
+        .rejected(ANNOUNCED),
+    integer("cluster-announce-client-tls-port", PORT, 0, "TLS port advertised only to clients.")
+        .rejected(ANNOUNCED),
     integer("cluster-blacklist-ttl", I64, 60, "Seconds before a forgotten node may rejoin.")
         .ignored("node removal is permanent"),
     choice(
@@ -289,12 +438,24 @@ const DIRECTIVES: &[Directive] = &[
         .ignored("see databases"),
     integer("cluster-manual-failover-timeout", I64, 5000, "Timeout of a manual failover.")
         .ignored(FAILOVER),
-    integer("cluster-slot-migration-log-max-len", I64, 1000, "Number of finished slot migrations to retain.")
-        .ignored("migrations are recorded in the event log"),
-    memory("slot-migration-max-failover-repl-bytes", I64, 0, "Maximum lag at slot migration cutover.").ignored(MIGRATION),
+    integer(
+        "cluster-slot-migration-log-max-len",
+        I64,
+        1000,
+        "Number of finished slot migrations to retain.",
+    )
+    .ignored("migrations are recorded in the event log"),
+    memory(
+        "slot-migration-max-failover-repl-bytes",
+        I64,
+        0,
+        "Maximum lag at slot migration cutover.",
+    )
+    .ignored(MIGRATION),
     flag("dual-channel-replication-enabled", false, "Replicate over two connections.")
         .ignored(RAFT),
-    flag("extended-redis-compatibility", false, "Identify as Redis to clients.").ignored("a node always identifies as Redis"),
+    flag("extended-redis-compatibility", false, "Identify as Redis to clients.")
+        .ignored("a node always identifies as Redis"),
     text("hash-seed", "", "Seed of hash tables.")
         .immutable()
         .sensitive()
@@ -310,8 +471,13 @@ const DIRECTIVES: &[Directive] = &[
     .ignored("timestamps always use ISO 8601"),
     integer("prefetch-batch-max-size", (0, 128), 16, "Number of keys prefetched per batch.")
         .ignored("the batch size is always 16"),
-    choice("rdb-version-check", &["strict", "relaxed"], "strict", "Whether to try loading RDB files from newer releases.")
-        .ignored("unrecognized RDB content is always rejected"),
+    choice(
+        "rdb-version-check",
+        &["strict", "relaxed"],
+        "strict",
+        "Whether to try loading RDB files from newer releases.",
+    )
+    .ignored("unrecognized RDB content is always rejected"),
     flag("mptcp", false, "Multipath TCP for clients.").immutable().ignored(TCP),
     flag("repl-mptcp", false, "Multipath TCP for replication.").immutable().ignored(TCP),
     integer("rdma-port", PORT, 0, "Port for RDMA.").rejected(TCP),
@@ -322,10 +488,20 @@ const DIRECTIVES: &[Directive] = &[
     integer("tls-auto-reload-interval", I32, 0, "Seconds between checks for changed certificates.")
         .ignored("certificate files are checked every second"),
     // Removed from Redis, but still found in configuration files.
-    integer("list-max-ziplist-entries", I64, 512, "Maximum number of elements in a ziplist-encoded list (Redis 3.0).")
-        .ignored("see list-max-listpack-size"),
-    memory("list-max-ziplist-value", I64, 64, "Maximum element size in a ziplist-encoded list (Redis 3.0).")
-        .ignored("see list-max-listpack-size"),
+    integer(
+        "list-max-ziplist-entries",
+        I64,
+        512,
+        "Maximum number of elements in a ziplist-encoded list (Redis 3.0).",
+    )
+    .ignored("see list-max-listpack-size"),
+    memory(
+        "list-max-ziplist-value",
+        I64,
+        64,
+        "Maximum element size in a ziplist-encoded list (Redis 3.0).",
+    )
+    .ignored("see list-max-listpack-size"),
     flag("lua-replicate-commands", true, "Replicate the effects of scripts.")
         .ignored("scripts run on every replica"),
 ];

@@ -17,8 +17,13 @@ const I64: (i64, i64) = (0, i64::MAX);
 const FIXED_COUNTERS: &str = "the LFU counters always use the Redis defaults";
 
 const DIRECTIVES: &[Directive] = &[
-    memory("maxmemory", I64, 0, "Memory limit for the dataset; 0 for no limit. The in-memory log and client buffers are \
-     not counted."),
+    memory(
+        "maxmemory",
+        I64,
+        0,
+        "Memory limit for the dataset; 0 for no limit. The in-memory log and client buffers are \
+     not counted.",
+    ),
     choice(
         "maxmemory-policy",
         MaxMemoryPolicy::WORDS,
@@ -32,9 +37,19 @@ const DIRECTIVES: &[Directive] = &[
         "Enable active defragmentation, which relocates keys so that fragmented memory can be \
          returned to the operating system.",
     ),
-    memory("active-defrag-ignore-bytes", (1, i64::MAX), 100 * MIB, "Minimum amount of fragmented memory before active defragmentation starts."),
-    integer("active-defrag-threshold-lower", (0, 1000), 10, "Minimum fragmentation, as a percentage of used memory, before active defragmentation \
-     starts."),
+    memory(
+        "active-defrag-ignore-bytes",
+        (1, i64::MAX),
+        100 * MIB,
+        "Minimum amount of fragmented memory before active defragmentation starts.",
+    ),
+    integer(
+        "active-defrag-threshold-lower",
+        (0, 1000),
+        10,
+        "Minimum fragmentation, as a percentage of used memory, before active defragmentation \
+     starts.",
+    ),
     integer(
         "maxmemory-samples",
         (1, i32::MAX as i64),
@@ -43,15 +58,15 @@ const DIRECTIVES: &[Directive] = &[
     ),
     integer("lfu-log-factor", I32, 10, "Logarithmic growth factor of the LFU counters.")
         .ignored(FIXED_COUNTERS),
+    integer("lfu-decay-time", I32, 1, "Decay period of the LFU counters in minutes.")
+        .ignored(FIXED_COUNTERS),
     integer(
-        "lfu-decay-time",
-        I32,
-        1,
-        "Decay period of the LFU counters in minutes.",
-    )
-    .ignored(FIXED_COUNTERS),
-    integer("maxclients", (1, u32::MAX as i64), 10_000, "Maximum number of connected clients. The node raises its open file limit accordingly if \
-     permitted."),
+        "maxclients",
+        (1, u32::MAX as i64),
+        10_000,
+        "Maximum number of connected clients. The node raises its open file limit accordingly if \
+     permitted.",
+    ),
     special(
         "maxmemory-clients",
         Kind::MemoryOrPercent { default: 0 },
@@ -59,12 +74,7 @@ const DIRECTIVES: &[Directive] = &[
          `maxmemory`; 0 for no limit. At the limit, the clients that use the most memory are \
          disconnected, except those with `CLIENT NO-EVICT on`.",
     ),
-    memory(
-        "proto-max-bulk-len",
-        (MIB, i64::MAX),
-        512 * MIB,
-        "Maximum size of a command argument.",
-    ),
+    memory("proto-max-bulk-len", (MIB, i64::MAX), 512 * MIB, "Maximum size of a command argument."),
     memory(
         "client-query-buffer-limit",
         (MIB, i64::MAX),
@@ -92,9 +102,7 @@ const DIRECTIVES: &[Directive] = &[
         "Frequency of periodic background tasks, in runs per second.",
     ),
     integer("active-expire-effort", (1, 10), 1, "Effort spent on active expiration.")
-        .ignored(
-            "active expiration scans every slot that may contain expired keys",
-        ),
+        .ignored("active expiration scans every slot that may contain expired keys"),
     integer(
         "busy-reply-threshold",
         I64,

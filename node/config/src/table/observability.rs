@@ -15,10 +15,14 @@ const I64: (i64, i64) = (0, i64::MAX);
 
 const DIRECTIVES: &[Directive] = &[
     choice("loglevel", LogLevel::WORDS, "notice", "Log verbosity."),
-    text("logfile", "", "File to append log messages to; empty for standard output.")
-        .immutable(),
-    choice("log-format", LogFormat::WORDS, "text", "Log format: human-readable text, or one JSON object per line.")
-        .immutable(),
+    text("logfile", "", "File to append log messages to; empty for standard output.").immutable(),
+    choice(
+        "log-format",
+        LogFormat::WORDS,
+        "text",
+        "Log format: human-readable text, or one JSON object per line.",
+    )
+    .immutable(),
     text(
         "otlp-endpoint",
         "",
@@ -51,7 +55,12 @@ const DIRECTIVES: &[Directive] = &[
         "Request size in bytes at which a command is recorded in `COMMANDLOG`; 0 records all \
          commands, -1 none.",
     ),
-    integer("commandlog-large-request-max-len", I64, 128, "Maximum number of large-request entries in `COMMANDLOG`."),
+    integer(
+        "commandlog-large-request-max-len",
+        I64,
+        128,
+        "Maximum number of large-request entries in `COMMANDLOG`.",
+    ),
     integer(
         "commandlog-reply-larger-than",
         (-1, i64::MAX),

@@ -33,10 +33,18 @@ const DIRECTIVES: &[Directive] = &[
         true,
         "Which Redis data a new node loads: the AOF (`yes`) or the RDB file (`no`). If not set, the AOF if there is one, otherwise the RDB file. The node's own log is always on.",
     ),
-    text("appendfilename", "appendonly.aof", "Name of the Redis AOF that a new node loads. Never written.")
-        .immutable(),
-    text("appenddirname", "appendonlydir", "Directory in `dir` that holds a multi-part Redis AOF. Never written.")
-        .immutable(),
+    text(
+        "appendfilename",
+        "appendonly.aof",
+        "Name of the Redis AOF that a new node loads. Never written.",
+    )
+    .immutable(),
+    text(
+        "appenddirname",
+        "appendonlydir",
+        "Directory in `dir` that holds a multi-part Redis AOF. Never written.",
+    )
+    .immutable(),
     flag(
         "aof-load-truncated",
         true,
@@ -124,7 +132,12 @@ const DIRECTIVES: &[Directive] = &[
          compression runs on the node thread, where it costs three to four seconds per \
          gigabyte.",
     ),
-    text("masterauth", "", "Password for the upstream master set with `REPLICAOF`.").alias("primaryauth").sensitive(),
-    text("masterauth-file", "", "File that contains the value of `masterauth` on a single line.").immutable(),
-    text("masteruser", "", "ACL user for the upstream master; empty for the default user.").alias("primaryuser").sensitive(),
+    text("masterauth", "", "Password for the upstream master set with `REPLICAOF`.")
+        .alias("primaryauth")
+        .sensitive(),
+    text("masterauth-file", "", "File that contains the value of `masterauth` on a single line.")
+        .immutable(),
+    text("masteruser", "", "ACL user for the upstream master; empty for the default user.")
+        .alias("primaryuser")
+        .sensitive(),
 ];

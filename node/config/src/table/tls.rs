@@ -35,9 +35,9 @@ const DIRECTIVES: &[Directive] = &[
     .node_local(),
     text("tls-cert-file", "", "Server certificate, followed by any intermediate certificates."),
     text("tls-key-file", "", "Private key of the server certificate."),
-    text("tls-key-file-pass", "", "Passphrase of the private key.")
-        .sensitive()
-        .rejected("encrypted private keys are not supported, remove the passphrase with openssl pkey"),
+    text("tls-key-file-pass", "", "Passphrase of the private key.").sensitive().rejected(
+        "encrypted private keys are not supported, remove the passphrase with openssl pkey",
+    ),
     choice(
         "tls-auth-clients",
         TlsClientAuth::WORDS,
@@ -53,9 +53,17 @@ const DIRECTIVES: &[Directive] = &[
          common name, without a password.",
     ),
     text("tls-ca-cert-file", "", "CA bundle used to verify client certificates."),
-    text("tls-ca-cert-dir", "", "Directory of CA certificates, used in addition to or instead of `tls-ca-cert-file`."),
-    text("tls-protocols", "", "Enabled TLS versions: `TLSv1.2`, `TLSv1.3` or both. Empty enables both.")
-        .checked(checks::tls_protocols),
+    text(
+        "tls-ca-cert-dir",
+        "",
+        "Directory of CA certificates, used in addition to or instead of `tls-ca-cert-file`.",
+    ),
+    text(
+        "tls-protocols",
+        "",
+        "Enabled TLS versions: `TLSv1.2`, `TLSv1.3` or both. Empty enables both.",
+    )
+    .checked(checks::tls_protocols),
     text(
         "tls-ciphersuites",
         "",
@@ -64,9 +72,18 @@ const DIRECTIVES: &[Directive] = &[
     .checked(checks::tls_ciphersuites),
     text("tls-ciphers", "", "TLS 1.2 cipher suites.")
         .ignored("TLS 1.2 always uses AEAD cipher suites with forward secrecy"),
-    flag("tls-prefer-server-ciphers", false, "Use the server's cipher suite preference instead of the client's."),
+    flag(
+        "tls-prefer-server-ciphers",
+        false,
+        "Use the server's cipher suite preference instead of the client's.",
+    ),
     flag("tls-session-caching", true, "Enable TLS session resumption for faster reconnects."),
-    integer("tls-session-cache-size", I32, 20_480, "Maximum number of cached TLS sessions; 0 for the default."),
+    integer(
+        "tls-session-cache-size",
+        I32,
+        20_480,
+        "Maximum number of cached TLS sessions; 0 for the default.",
+    ),
     integer("tls-session-cache-timeout", I32, 300, "Lifetime of a cached TLS session in seconds.")
         .ignored("the oldest sessions are evicted when the cache is full"),
     text("tls-dh-params-file", "", "Diffie-Hellman parameters.")
@@ -80,8 +97,13 @@ const DIRECTIVES: &[Directive] = &[
          outgoing connections and accept both kinds, which allows a rolling change. \
          `required` also rejects plaintext connections.",
     ),
-    flag("tls-replication", false, "Encrypt replication.").ignored("replication uses the cluster bus, see tls-cluster"),
-    text("tls-client-cert-file", "", "Certificate for connections to other nodes.").ignored(OUTGOING),
-    text("tls-client-key-file", "", "Private key for connections to other nodes.").ignored(OUTGOING),
-    text("tls-client-key-file-pass", "", "Passphrase of the client private key.").sensitive().ignored(OUTGOING),
+    flag("tls-replication", false, "Encrypt replication.")
+        .ignored("replication uses the cluster bus, see tls-cluster"),
+    text("tls-client-cert-file", "", "Certificate for connections to other nodes.")
+        .ignored(OUTGOING),
+    text("tls-client-key-file", "", "Private key for connections to other nodes.")
+        .ignored(OUTGOING),
+    text("tls-client-key-file-pass", "", "Passphrase of the client private key.")
+        .sensitive()
+        .ignored(OUTGOING),
 ];

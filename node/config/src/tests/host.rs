@@ -29,7 +29,8 @@ fn nodes_get_consecutive_ports_and_subdirectories() {
         ]
     );
     assert!(nodes.iter().all(|node| node.host_ports() == Some(7000..=7002)));
-    let buses = node_configs(&["--nodes", "2", "--cluster-port", "8000"]).expect("valid port ranges");
+    let buses =
+        node_configs(&["--nodes", "2", "--cluster-port", "8000"]).expect("valid port ranges");
     assert_eq!(buses[1].bus_port(), 8001);
 }
 
@@ -47,7 +48,10 @@ fn rejects_invalid_port_ranges() {
         (["--port", "0"], "running several nodes requires a non-zero port"),
         (["--port", "65535"], "2 consecutive ports starting at 65535 exceed 65535"),
         (["--cluster-port", "65535"], "2 consecutive ports starting at 65535 exceed 65535"),
-        (["--cluster-port", "6380"], "the ranges of 2 ports starting at port and cluster-port overlap"),
+        (
+            ["--cluster-port", "6380"],
+            "the ranges of 2 ports starting at port and cluster-port overlap",
+        ),
     ] {
         let flags = [&["--nodes", "2"][..], &flags].concat();
         let error = node_configs(&flags).expect_err("invalid port ranges");
@@ -62,7 +66,8 @@ fn any_node_rewrites_the_shared_file() {
     let old = "nodes 2\nport 7000\ndir \"/data\"\nmaxclients 5\n";
     fs::write(&path, old).expect("write the file");
     let config = Config::load(Some(&path), &[]).expect("a valid file");
-    let mut second = config.into_node_configs().expect("there are ports").pop().expect("there are two");
+    let mut second =
+        config.into_node_configs().expect("there are ports").pop().expect("there are two");
     second.set(&[(b"maxclients", b"6")], true).expect("a valid value");
     second.rewrite().expect("a rewrite");
     let new = fs::read_to_string(&path).expect("the file is there");

@@ -19,8 +19,16 @@ fn rewritten(old: &str, pairs: &[(&str, &str)]) -> String {
     let again = Config::load(Some(&path), &[]).expect("the rewritten file is valid");
     assert_eq!(again.get(["*"]), config.get(["*"]), "the rewritten file preserves all values");
     config.rewrite().expect("a second rewrite");
-    assert_eq!(fs::read_to_string(&path).expect("the file is there"), new, "rewriting is idempotent");
-    assert_eq!(fs::read_dir(directory.path()).expect("a directory").count(), 1, "no temporary file remains");
+    assert_eq!(
+        fs::read_to_string(&path).expect("the file is there"),
+        new,
+        "rewriting is idempotent"
+    );
+    assert_eq!(
+        fs::read_dir(directory.path()).expect("a directory").count(),
+        1,
+        "no temporary file remains"
+    );
     new.split_inclusive('\n').filter(|line| !line.starts_with("dir ")).collect()
 }
 

@@ -13,7 +13,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tonic::transport::server::Connected;
 
 use super::admission::{Admission, Caller, Ticket};
-use crate::tls::{BusTls, Stream, BusStream};
+use crate::tls::{BusStream, BusTls, Stream};
 use crate::transport::Transport;
 
 /// Yields connections that are ready for HTTP/2. Never ends: accept errors, such as a lack of file

@@ -60,10 +60,10 @@ pub trait Admin: 'static {
     /// Handles a peer's announcement that it leads a shard.
     fn announce(&self, announcement: Announcement);
 
-    /// Handles a ping from the IP address `at`. `news` is the peer's opaque status, and the result
+    /// Handles a ping from the IP address `at`. `payload` is the peer's opaque status, and the result
     /// is this node's.
-    fn ping(&self, from: RaftId, at: IpAddr, news: Bytes) -> Bytes {
-        let _ = (from, at, news);
+    fn ping(&self, from: RaftId, at: IpAddr, payload: Bytes) -> Bytes {
+        let _ = (from, at, payload);
         Bytes::new()
     }
 
@@ -75,7 +75,11 @@ pub trait Admin: 'static {
 
     /// Transfers leadership of the group to `to`, if this node is the leader. Completes once the
     /// transfer has started, or with the reason why it has not.
-    fn hand_over(&self, group: GroupId, to: RaftId) -> LocalBoxFuture<'static, Result<(), String>> {
+    fn request_transfer(
+        &self,
+        group: GroupId,
+        to: RaftId,
+    ) -> LocalBoxFuture<'static, Result<(), String>> {
         let reason = format!("this node cannot transfer leadership of {group} to {to:016x}");
         Box::pin(std::future::ready(Err(reason)))
     }
@@ -121,27 +125,27 @@ impl Service for AdminService {
     ) -> Result<Response<wire::PingReply>, Status> {
         let caller = request.extensions().get::<Arc<Caller>>().map(|caller| caller.source);
         let at = caller.ok_or_else(|| Status::internal("the caller's address is unknown"))?;
-        let wire::PingRequest { cluster_id, from, news, to } = request.into_inner();
+        let wire::PingRequest { cluster_id, from, payload, to } = request.into_inner();
         self.check_cluster_id(&cluster_id).inspect_err(|_| {
             if to.is_some_and(|to| to != self.0.raft_id()) {
                 self.0.on_foreign_ping(&cluster_id);
             }
         })?;
-        let news = self.0.ping(from, at, news);
-        Ok(Response::new(wire::PingReply { node: self.0.raft_id(), news }))
+        let payload = self.0.ping(from, at, payload);
+        Ok(Response::new(wire::PingReply { node: self.0.raft_id(), payload }))
     }
 
-    async fn hand_over(
+    async fn request_transfer(
         &self,
-        request: Request<wire::HandOverRequest>,
-    ) -> Result<Response<wire::HandOverReply>, Status> {
-        let wire::HandOverRequest { cluster_id, group_id, to } = request.into_inner();
+        request: Request<wire::RequestTransferRequest>,
+    ) -> Result<Response<wire::RequestTransferReply>, Status> {
+        let wire::RequestTransferRequest { cluster_id, group_id, to } = request.into_inner();
         self.check_cluster_id(&cluster_id)?;
-        let work = self.0.hand_over(GroupId(group_id), to);
+        let work = self.0.request_transfer(GroupId(group_id), to);
         let result = SendWrapper::new(work).await;
         let accepted = result.is_ok();
         let reason = result.err().unwrap_or_default();
-        Ok(Response::new(wire::HandOverReply { accepted, reason }))
+        Ok(Response::new(wire::RequestTransferReply { accepted, reason }))
     }
 }
 

@@ -4,8 +4,8 @@ use std::pin::Pin;
 use std::rc::Rc;
 
 use futures::stream::{LocalBoxStream, Stream, StreamExt as _};
-use quoris_proto::messages as wire;
-use quoris_proto::messages::messages_server::Messages as Serve;
+use quoris_proto::pubsub as wire;
+use quoris_proto::pubsub::pub_sub_server::PubSub as Serve;
 use send_wrapper::SendWrapper;
 use tokio::sync::watch;
 use tonic::{Request, Response, Status, Streaming};
@@ -14,7 +14,7 @@ use super::raft::wait_until_true;
 use crate::types::RaftId;
 
 /// The batches that a peer sends, in order. Ends when the connection closes.
-pub type PublishStream = LocalBoxStream<'static, wire::Parcel>;
+pub type PublishStream = LocalBoxStream<'static, wire::PublishBatch>;
 
 /// Changes to the channels and patterns that a node subscribes to, in order.
 pub type InterestStream = LocalBoxStream<'static, wire::Interest>;
@@ -41,15 +41,15 @@ type Outbound = Pin<Box<dyn Stream<Item = Result<wire::Interest, Status>> + Send
 
 #[tonic::async_trait]
 impl Serve for Service {
-    type ConverseStream = Outbound;
+    type RelayStream = Outbound;
 
-    async fn converse(
+    async fn relay(
         &self,
-        request: Request<Streaming<wire::Parcel>>,
+        request: Request<Streaming<wire::PublishBatch>>,
     ) -> Result<Response<Outbound>, Status> {
         let mut inbound = request.into_inner();
         let first = inbound.message().await?;
-        let from = self.check(first.and_then(|first| first.introduction))?;
+        let from = self.check(first.and_then(|first| first.hello))?;
         // Any error ends the stream.
         let batches = inbound.take_while(|batch| std::future::ready(batch.is_ok()));
         let batches = batches.filter_map(|batch| std::future::ready(batch.ok()));
@@ -61,9 +61,11 @@ impl Serve for Service {
 }
 
 impl Service {
-    fn check(&self, introduction: Option<wire::Introduction>) -> Result<RaftId, Status> {
-        let Some(wire::Introduction { cluster_id, from, to }) = introduction else {
-            return Err(Status::invalid_argument("a Pub/Sub stream must start with the sender's identity"));
+    fn check(&self, hello: Option<wire::Hello>) -> Result<RaftId, Status> {
+        let Some(wire::Hello { cluster_id, from, to }) = hello else {
+            return Err(Status::invalid_argument(
+                "a Pub/Sub stream must start with the sender's identity",
+            ));
         };
         if cluster_id != self.messages.cluster_id() {
             return Err(Status::failed_precondition("this node is in another cluster"));

@@ -6,19 +6,19 @@ mod admin;
 mod admission;
 mod auth;
 mod leader_contact;
-mod snapshot_receiver;
 mod messages;
 mod migration;
 mod raft;
 mod registry;
+mod snapshot_receiver;
 
 use std::future::Future;
 use std::io;
 use std::rc::Rc;
 
 use quoris_proto::admin::admin_server::AdminServer;
-use quoris_proto::messages::messages_server::MessagesServer;
 use quoris_proto::migration::migration_server::MigrationServer;
+use quoris_proto::pubsub::pub_sub_server::PubSubServer;
 use quoris_proto::raft::raft_server::RaftServer;
 use send_wrapper::SendWrapper;
 use tokio::sync::watch;
@@ -34,11 +34,11 @@ pub use self::admission::{Admission, UNAUTHENTICATED_MAX};
 pub(crate) use self::auth::Credentials;
 pub use self::auth::Secret;
 pub(crate) use self::leader_contact::LeaderContact;
-pub(crate) use self::snapshot_receiver::SnapshotReceiver;
 pub use self::messages::{InterestStream, PubSubHandler, PublishStream};
-pub use self::migration::{MigrationHandler, MigrationChunkStream, ChunkAckStream};
+pub use self::migration::{ChunkAckStream, MigrationChunkStream, MigrationHandler};
 pub use self::registry::Registry;
 pub(crate) use self::registry::{Member, Registration};
+pub(crate) use self::snapshot_receiver::SnapshotReceiver;
 use crate::network::peers::{
     CONNECTION_WINDOW, FRAME_BYTES, MESSAGE_BYTES_MAX, Peers, STREAM_WINDOW,
 };
@@ -106,7 +106,7 @@ impl Bus {
             .max_encoding_message_size(MESSAGE_BYTES_MAX);
         let messages = self.messages.map(|messages| {
             let service = messages::Service { messages: SendWrapper::new(messages), closed };
-            let server = MessagesServer::new(service).max_decoding_message_size(MESSAGE_BYTES_MAX);
+            let server = PubSubServer::new(service).max_decoding_message_size(MESSAGE_BYTES_MAX);
             InterceptedService::new(server, gate.clone())
         });
         let end = SendWrapper::new(async move {

@@ -48,9 +48,11 @@ impl Raft for RaftService {
     ) -> Result<Response<Replies>, Status> {
         let mut inbound = request.into_inner();
         let first = inbound.message().await?;
-        let mut first = first.ok_or_else(|| Status::invalid_argument("the append stream is empty"))?;
+        let mut first =
+            first.ok_or_else(|| Status::invalid_argument("the append stream is empty"))?;
         let member = self.groups.find(first.route.take())?;
-        check_against_leader(&member, codec::vote_from_wire(first.vote)?, first.view.take()).await?;
+        check_against_leader(&member, codec::vote_from_wire(first.vote)?, first.view.take())
+            .await?;
         let messages = stream::once(async { Ok(first) }).chain(inbound);
         let Member { raft, scope, left, lease, clock, .. } = member.clone();
         let requests = chunking::reassemble(messages).map(move |request| {
@@ -69,8 +71,9 @@ impl Raft for RaftService {
                 yield encode_append(&result, lease, clock.unix_ms());
             }
         };
-        let replies =
-            replies.take_until(wait_until_true(self.closed.clone())).take_until(wait_until_true(left));
+        let replies = replies
+            .take_until(wait_until_true(self.closed.clone()))
+            .take_until(wait_until_true(left));
         Ok(Response::new(Box::pin(replies)))
     }
 
@@ -95,11 +98,11 @@ impl Raft for RaftService {
     async fn find_snapshot(
         &self,
         request: Request<wire::SnapshotHeader>,
-    ) -> Result<Response<wire::SnapshotFound>, Status> {
+    ) -> Result<Response<wire::FindSnapshotReply>, Status> {
         let mut header = request.into_inner();
         let member = self.groups.find(header.route.take())?;
         let received = member.snapshot_receiver.received(&header).await;
-        Ok(Response::new(wire::SnapshotFound { received }))
+        Ok(Response::new(wire::FindSnapshotReply { received }))
     }
 
     async fn install_snapshot(
@@ -158,9 +161,9 @@ impl Raft for RaftService {
 
     async fn fetch_snapshot(
         &self,
-        request: Request<wire::SnapshotWanted>,
+        request: Request<wire::FetchSnapshotRequest>,
     ) -> Result<Response<Chunks>, Status> {
-        let wire::SnapshotWanted { route, index } = request.into_inner();
+        let wire::FetchSnapshotRequest { route, index } = request.into_inner();
         let member = self.groups.find(route.clone())?;
         let found = member.scope.run(snapshot_covering(&member, index)).await?;
         let header = snapshot::header(route.unwrap_or_default(), None, &found);
@@ -249,7 +252,9 @@ impl RaftService {
         let member = self.groups.find(request.route)?;
         refuse_if_recovering(&member)?;
         if member.election_gate.is_quarantined() && !request.leadership_transfer {
-            return Err(Status::unavailable("this node has restarted and earlier leases may still be valid"));
+            return Err(Status::unavailable(
+                "this node has restarted and earlier leases may still be valid",
+            ));
         }
         let mut vote = VoteRequest::new(
             codec::vote_from_wire(request.vote)?,

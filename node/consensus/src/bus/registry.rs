@@ -12,9 +12,9 @@ use tonic::Status;
 use super::LeaderContact;
 use super::snapshot_receiver::SnapshotReceiver;
 use crate::clock::NodeClock;
+use crate::election_gate::ElectionGate;
 use crate::fault::GroupFault;
 use crate::integrity::Integrity;
-use crate::election_gate::ElectionGate;
 use crate::runtime::RngScope;
 use crate::types::{GroupId, Raft, RaftId};
 

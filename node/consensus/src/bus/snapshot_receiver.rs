@@ -127,7 +127,8 @@ impl SnapshotReceiver {
             partial.with(|file| file.take().map(|file| file.finish(of.checksum)).transpose())
         };
         let file = offload.run(finish).await??;
-        file.map(SnapshotData::File).ok_or_else(|| Status::aborted("another transfer has finished the snapshot"))
+        file.map(SnapshotData::File)
+            .ok_or_else(|| Status::aborted("another transfer has finished the snapshot"))
     }
 }
 

@@ -16,10 +16,10 @@ use tokio::sync::{mpsc, watch};
 use super::options::LogStore;
 use super::{GroupOptions, LogKind};
 use crate::archiver::{ArchiveHandle, Archiver};
-use crate::log_size::CompactionTask;
-use crate::log::SegmentStore;
-use crate::types::{Raft, TypeConfig};
 use crate::env::GroupEnv;
+use crate::log::SegmentStore;
+use crate::log_size::CompactionTask;
+use crate::types::{Raft, TypeConfig};
 
 type Metrics = openraft::RaftMetrics<TypeConfig>;
 
@@ -80,8 +80,11 @@ pub(super) fn start_archiver(
     };
     let archive = archive.clone()?;
     let handle = ArchiveHandle::new(Archive::new(env.disk.clone(), &archive.dir, &options.group.0));
-    let hold =
-        ArchiveHold { store: store.clone(), handle: handle.clone(), bytes_max: archive.backlog_bytes };
+    let hold = ArchiveHold {
+        store: store.clone(),
+        handle: handle.clone(),
+        bytes_max: archive.backlog_bytes,
+    };
     let archiver = Archiver {
         me: options.raft_id,
         raft: raft.clone(),
@@ -137,7 +140,8 @@ impl Compactor {
                 None => {}
             }
             let Some(upto) = wanted else { continue };
-            let allowed = self.archive_hold.as_ref().map_or(Some(upto), |hold| hold.purge_limit(upto));
+            let allowed =
+                self.archive_hold.as_ref().map_or(Some(upto), |hold| hold.purge_limit(upto));
             if allowed == wanted {
                 wanted = None;
             }
@@ -157,10 +161,14 @@ impl Compactor {
             metrics.state != ServerState::Leader
                 || metrics.purged.map(|purged| purged.index) >= requested
         };
-        let Some(upto) = requested.filter(|_| !is_purged(&self.raft.metrics().borrow_watched())) else {
+        let Some(upto) = requested.filter(|_| !is_purged(&self.raft.metrics().borrow_watched()))
+        else {
             return;
         };
-        tracing::warn!(purge_index = upto, "a slow follower blocks log purging; it will receive a snapshot");
+        tracing::warn!(
+            purge_index = upto,
+            "a slow follower blocks log purging; it will receive a snapshot"
+        );
         self.cutoff.set(upto + 1);
         // After a timeout, the next purge tries again.
         let _ = self.raft.wait(Some(PURGE_TIMEOUT)).metrics(is_purged, "the log is purged").await;

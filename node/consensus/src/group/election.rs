@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use tokio::sync::watch;
 
-use super::status::{Role, RaftState};
-use crate::log::VoteStore;
+use super::status::{RaftState, Role};
 use crate::election_gate::ElectionGate;
+use crate::log::VoteStore;
 use crate::types::{Raft, RaftId, Vote};
 
 /// Whether a node with this stored `vote` may have granted a lease to another node. A node without
@@ -38,7 +38,10 @@ pub(super) async fn shorten_promise(
     timeout: Duration,
     mut raft_state: watch::Receiver<RaftState>,
 ) {
-    tracing::info!(?promised, "the election timeout was shortened: earlier leases are still honored");
+    tracing::info!(
+        ?promised,
+        "the election timeout was shortened: earlier leases are still honored"
+    );
     let stopped = raft_state.wait_for(|now| now.role == Role::Stopped);
     if tokio::time::timeout(promised, stopped).await.is_err() {
         // A failure stops the group, which reports it.

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use quoris_storage::{SnapshotError, SnapshotFile, Snapshots};
 
 use super::{GroupError, GroupHandle, stopped};
-use crate::snapshot_store::{SnapshotData, SnapshotStore, SnapshotSink};
+use crate::snapshot_store::{SnapshotData, SnapshotSink, SnapshotStore};
 use crate::types::{LogId, SnapshotMeta};
 
 /// Writes a temporary snapshot file, separate from the group's own snapshots.

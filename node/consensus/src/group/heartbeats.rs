@@ -6,7 +6,7 @@
 use tokio::sync::watch;
 use tokio::time::sleep;
 
-use super::status::{Role, RaftState};
+use super::status::{RaftState, Role};
 use crate::lease::Lease;
 use crate::timing::Timing;
 use crate::types::Raft;

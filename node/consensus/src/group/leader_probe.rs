@@ -22,13 +22,13 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::options::GroupOptions;
-use super::status::{Role, RaftState};
+use super::status::{RaftState, Role};
 use crate::bus::LeaderContact;
-use crate::network::peers::Peers;
 use crate::election_gate::ElectionGate;
+use crate::env::GroupEnv;
+use crate::network::peers::Peers;
 use crate::timing::Timing;
 use crate::types::{Raft, RaftId};
-use crate::env::GroupEnv;
 
 /// The leader is probed after this many heartbeat intervals without contact.
 const MISSED_HEARTBEATS: f64 = 2.4;
@@ -80,7 +80,9 @@ impl LeaderProbe {
             };
             if contact.elapsed() < probe_after {
                 sleep_until(contact + probe_after).await;
-            } else if Instant::now() < self.probe_deadline(contact) && self.refuses_connections(leader).await {
+            } else if Instant::now() < self.probe_deadline(contact)
+                && self.refuses_connections(leader).await
+            {
                 tracing::info!(leader = %format_args!("{leader:016x}"), "the leader's address refuses connections");
                 self.campaign_in_slots(&now, contact, &mut state).await;
             } else {
@@ -117,7 +119,9 @@ impl LeaderProbe {
         let others: Vec<_> = others.collect();
         let rank = others.iter().position(|voter| **voter == self.me).unwrap_or(0);
         let free_at = contact + self.timing.election_max;
-        while Instant::now() < self.probe_deadline(contact) && self.leader_contact.last() == Some(contact) {
+        while Instant::now() < self.probe_deadline(contact)
+            && self.leader_contact.last() == Some(contact)
+        {
             let pause = free_at.saturating_duration_since(Instant::now()).max(RETRY_INTERVAL);
             let changed = timeout(pause, state.changed()).await;
             if changed.is_ok_and(|changed| changed.is_err()) || *state.borrow() != *before {

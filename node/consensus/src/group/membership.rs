@@ -114,7 +114,9 @@ impl fmt::Display for MembershipStep {
             Self::LeaveJoint => f.write_str("completed the pending change of voters"),
             Self::AddLearner(node) => write!(f, "added learner {node:016x}"),
             Self::SetVoters(voters) => write!(f, "set the voters to {}", names(voters)),
-            Self::TransferLeader(target) => write!(f, "transferred leadership to {target:016x} because this node is leaving"),
+            Self::TransferLeader(target) => {
+                write!(f, "transferred leadership to {target:016x} because this node is leaving")
+            }
             Self::Remove(nodes) => write!(f, "removed {}", names(nodes)),
         }
     }
@@ -134,11 +136,15 @@ impl GroupHandle {
     ) -> Result<Option<MembershipStep>, GroupError> {
         let Some(step) = next_step(&self.membership_view(since), desired) else { return Ok(None) };
         match &step {
-            MembershipStep::LeaveJoint => self.change(ChangeMembers::AddVoterIds(BTreeSet::new())).await?,
+            MembershipStep::LeaveJoint => {
+                self.change(ChangeMembers::AddVoterIds(BTreeSet::new())).await?
+            }
             MembershipStep::AddLearner(node) => self.add_learner(*node).await?,
             MembershipStep::SetVoters(voters) => self.change_voters(voters.clone(), true).await?,
             MembershipStep::TransferLeader(target) => self.transfer_leader(*target).await?,
-            MembershipStep::Remove(nodes) => self.change(ChangeMembers::RemoveNodes(nodes.clone())).await?,
+            MembershipStep::Remove(nodes) => {
+                self.change(ChangeMembers::RemoveNodes(nodes.clone())).await?
+            }
         }
         Ok(Some(step))
     }
@@ -164,8 +170,9 @@ impl GroupHandle {
             let held = metrics.replication.as_ref().and_then(|held| *held.get(node)?);
             held.is_some_and(|held| self.0.store.bytes_after(Some(held.index)) <= LAG_BYTES_MAX)
         };
-        let answers =
-            |node: &RaftId| silence(node).is_some_and(|time| time < timeout * UNRESPONSIVE_TIMEOUTS);
+        let answers = |node: &RaftId| {
+            silence(node).is_some_and(|time| time < timeout * UNRESPONSIVE_TIMEOUTS)
+        };
         let is_ready = |node: &RaftId| *node == self.0.me || (answers(node) && keeps_up(node));
         let is_lost = |node: &RaftId| {
             let silence = silence(node).unwrap_or_else(|| since.elapsed());
@@ -188,7 +195,8 @@ fn next_step(now: &MembershipView, desired: &DesiredMembership) -> Option<Member
         return Some(MembershipStep::LeaveJoint);
     }
     let leaves = !desired.voters.contains(&now.me);
-    let mut targets = now.voters.intersection(&desired.voters).filter(|node| now.ready.contains(node));
+    let mut targets =
+        now.voters.intersection(&desired.voters).filter(|node| now.ready.contains(node));
     if let Some(target) = targets.next().filter(|_| leaves) {
         return Some(MembershipStep::TransferLeader(*target));
     }
@@ -267,7 +275,12 @@ mod tests {
             ("learner is lagging", view(&[1], &[2], &[1]), &[1, 2], None),
             ("learner has caught up", view(&[1], &[2], &[1, 2]), &[1, 2], to(&[1, 2])),
             ("two would be worse than one", view(&[1], &[2, 3], &[1, 2]), &[1, 2, 3], None),
-            ("both learners are ready", view(&[1], &[2, 3], &[1, 2, 3]), &[1, 2, 3], to(&[1, 2, 3])),
+            (
+                "both learners are ready",
+                view(&[1], &[2, 3], &[1, 2, 3]),
+                &[1, 2, 3],
+                to(&[1, 2, 3]),
+            ),
             (
                 "three of five",
                 view(&[1], &[2, 3, 4, 5], &[1, 2, 3, 4]),
@@ -320,7 +333,11 @@ mod tests {
         for (case, now, desired, expected) in table {
             assert_eq!(next_step(&now, &voters(desired)), expected, "{case}");
         }
-        let with_learners = DesiredMembership { voters: set(&[1]), learners: set(&[2, 3]), ..DesiredMembership::default() };
+        let with_learners = DesiredMembership {
+            voters: set(&[1]),
+            learners: set(&[2, 3]),
+            ..DesiredMembership::default()
+        };
         let now = view(&[1], &[2, 3], &[1, 2, 3]);
         assert_eq!(next_step(&now, &with_learners), None, "desired learners are not promoted");
         let now = view(&[1, 2], &[3], &[1, 2, 3]);
@@ -328,7 +345,11 @@ mod tests {
         assert_eq!(next_step(&now, &leaving), Some(MembershipStep::TransferLeader(2)));
         let invited = DesiredMembership { absent: set(&[2]), ..voters(&[1, 2, 3]) };
         let now = view(&[1], &[], &[1]);
-        assert_eq!(next_step(&now, &invited), Some(MembershipStep::AddLearner(3)), "node 2 is absent");
+        assert_eq!(
+            next_step(&now, &invited),
+            Some(MembershipStep::AddLearner(3)),
+            "node 2 is absent"
+        );
     }
 
     /// A group whose nodes fail and return between the steps.
@@ -369,7 +390,9 @@ mod tests {
                     self.now.voters.clone_from(voters);
                 }
                 MembershipStep::TransferLeader(target) => self.now.me = *target,
-                MembershipStep::Remove(nodes) => self.now.learners.retain(|node| !nodes.contains(node)),
+                MembershipStep::Remove(nodes) => {
+                    self.now.learners.retain(|node| !nodes.contains(node))
+                }
             }
             Some(step)
         }

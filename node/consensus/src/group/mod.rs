@@ -1,19 +1,19 @@
 //! [`GroupHandle`], the server's interface to one Raft group.
 
-mod stall_heartbeats;
-pub(crate) mod compact;
-mod export;
-mod election;
 mod bootstrap;
-mod transfer;
+pub(crate) mod compact;
+mod election;
+mod export;
 mod heartbeats;
+mod leader_probe;
 mod membership;
 mod options;
 mod probe;
 mod proposer;
 mod rebuild;
+mod stall_heartbeats;
 mod status;
-mod leader_probe;
+mod transfer;
 
 use std::collections::BTreeSet;
 use std::io;
@@ -30,22 +30,22 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 
 pub use self::export::ExportWriter;
-pub use self::membership::{MembershipStep, DesiredMembership};
+pub use self::membership::{DesiredMembership, MembershipStep};
 pub(crate) use self::options::LogStore;
 pub use self::options::{GroupOptions, LogKind};
-pub use self::status::{GroupStatus, Role, RaftState};
+pub use self::status::{GroupStatus, RaftState, Role};
 use crate::archiver::{ArchiveHandle, ArchiveStatus};
 use crate::bus::{LeaderContact, Registration};
 use crate::clock::{ClockSkew, FollowerClocks, NodeClock};
+use crate::election_gate::ElectionGate;
+use crate::env::{Offload, SyncerFactory};
 use crate::integrity::{Integrity, IntegrityEvent};
 use crate::lease::Lease;
-use crate::election_gate::ElectionGate;
 use crate::runtime::RngScope;
 use crate::snapshot_status::{SnapshotStatus, SnapshotTracker};
+use crate::timeline::EntryTimeline;
 use crate::timing::{Durability, Timing};
 use crate::types::{GroupId, Proposal, Raft, RaftId, TypeConfig};
-use crate::timeline::EntryTimeline;
-use crate::env::{Offload, SyncerFactory};
 
 /// This node does not lead the group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]

@@ -12,33 +12,33 @@ use openraft::{Config, SnapshotPolicy};
 use quoris_storage::{Disk, GroupWatermark, Log, LogOptions, LostWrites, Snapshots};
 use tokio::sync::{mpsc, watch};
 
-use super::stall_heartbeats::StallHeartbeats;
 use super::compact::{Compactor, ReplicationCutoff, start_archiver};
-use super::transfer::LeaderTransfer;
+use super::leader_probe::LeaderProbe;
 use super::proposer::Proposer;
 use super::rebuild::SnapshotFetcher;
+use super::stall_heartbeats::StallHeartbeats;
 use super::status::{self, RaftState};
-use super::leader_probe::LeaderProbe;
+use super::transfer::LeaderTransfer;
 use super::{GroupError, GroupHandle, Inner, election, heartbeats};
 use crate::archiver::ArchiveOptions;
+use crate::bus::{LeaderContact, Member, SnapshotReceiver};
 use crate::cache_retention::LogCacheRetention;
-use crate::bus::{LeaderContact, SnapshotReceiver, Member};
 use crate::clock::FollowerClocks;
+use crate::election_gate::ElectionGate;
+use crate::env::GroupEnv;
 use crate::fault::GroupFault;
-use crate::log_size::{LogSizeTracker, CompactionLimits};
-use crate::snapshot_store::SnapshotStore;
 use crate::integrity::{self, Integrity, ViewSource, check_at_startup};
 use crate::lease::Lease;
-use crate::log::{VoteStore, MetaLogStore, AsyncMeta, SegmentStore};
+use crate::log::{AsyncMeta, MetaLogStore, SegmentStore, VoteStore};
+use crate::log_size::{CompactionLimits, LogSizeTracker};
 use crate::machine::StateMachine;
+use crate::machine_adapter::{MachineAdapter, RestoreError, snapshot_backoff};
 use crate::network::{AckRecorder, NetworkFactory};
 use crate::outcome::{CommittedTags, OutcomeCallback};
-use crate::election_gate::ElectionGate;
-use crate::machine_adapter::{RestoreError, MachineAdapter, snapshot_backoff};
+use crate::snapshot_store::SnapshotStore;
+use crate::timeline::EntryTimeline;
 use crate::timing::{Durability, Timing};
 use crate::types::{GroupId, Raft, RaftId, TypeConfig, supersedes};
-use crate::timeline::EntryTimeline;
-use crate::env::GroupEnv;
 
 /// Configuration of a group on this node.
 #[derive(Clone, Debug)]
@@ -170,7 +170,14 @@ impl GroupHandle {
         let longest_lease = parts.vote_store.extend_promise(timeout).await;
         let longest_lease = longest_lease.map_err(storage("record the lease duration"))?;
         let tags = CommittedTags::default();
-        let Parts { lease, fault, store, snapshot_store: images, cache_retention: audience, vote_store: ballot } = parts;
+        let Parts {
+            lease,
+            fault,
+            store,
+            snapshot_store: images,
+            cache_retention: audience,
+            vote_store: ballot,
+        } = parts;
         let (task_sender, tasks) = mpsc::channel(COMPACTION_TASKS_MAX);
         let sizes = watch::Sender::new(options.compaction);
         let log_size = LogSizeTracker::new(options.raft_id, sizes.subscribe(), task_sender);
@@ -237,13 +244,17 @@ impl GroupHandle {
         });
         let Some(registration) = registration else {
             let _ = env.scope.run(raft.shutdown()).await;
-            return Err(GroupError::Refused(format!("group {} is already running on this node", options.group)));
+            return Err(GroupError::Refused(format!(
+                "group {} is already running on this node",
+                options.group
+            )));
         };
         if let Some(watchdog) = &env.watchdog {
             watchdog.register(&options.group, raft.clone(), election_gate.clone());
         }
         if promised {
-            let release = election::release_after(raft.clone(), election_gate.clone(), longest_lease);
+            let release =
+                election::release_after(raft.clone(), election_gate.clone(), longest_lease);
             tokio::spawn(env.scope.run(release));
         } else {
             election::release(&raft, &election_gate);
@@ -259,12 +270,20 @@ impl GroupHandle {
             cluster_id: options.cluster_id.clone(),
             me: options.raft_id,
         };
-        let follow = status::publish_state(raft.clone(), lease.clone(), fault, stall_heartbeats.clone(), state_sender);
+        let follow = status::publish_state(
+            raft.clone(),
+            lease.clone(),
+            fault,
+            stall_heartbeats.clone(),
+            state_sender,
+        );
         tokio::spawn(env.scope.run(follow));
         tokio::spawn(env.scope.run(Arc::clone(&integrity).run(raft_state.clone())));
-        let leader_probe = LeaderProbe::new(&options, env, &raft, (&leader_contact, &election_gate));
+        let leader_probe =
+            LeaderProbe::new(&options, env, &raft, (&leader_contact, &election_gate));
         tokio::spawn(env.scope.run(leader_probe.run(raft_state.clone())));
-        let extra = heartbeats::run(raft.clone(), lease.clone(), options.timing, raft_state.clone());
+        let extra =
+            heartbeats::run(raft.clone(), lease.clone(), options.timing, raft_state.clone());
         tokio::spawn(env.scope.run(extra));
         if longest_lease > timeout {
             tokio::spawn(election::shorten_promise(
@@ -314,7 +333,8 @@ async fn open(options: &GroupOptions, env: &GroupEnv) -> Result<Parts, GroupErro
     let records = AsyncMeta { meta: env.meta.clone(), offload: env.offload };
     let watermark = GroupWatermark::open(&*env.disk, &options.watermark_path());
     let watermark = watermark.map_err(storage("open the watermark"))?;
-    let vote_store = VoteStore::new(records.clone(), group, lease.clone(), fault.clone(), watermark);
+    let vote_store =
+        VoteStore::new(records.clone(), group, lease.clone(), fault.clone(), watermark);
     let (store, snapshot_store) = match &options.log {
         LogKind::Segments { log_dir, snapshot_dir, options: sizes, .. } => {
             let (disk, dir, sizes) = (env.disk.clone(), log_dir.clone(), *sizes);
@@ -326,8 +346,13 @@ async fn open(options: &GroupOptions, env: &GroupEnv) -> Result<Parts, GroupErro
             let snapshots = Snapshots::open(env.disk.clone(), snapshot_dir, &group.0)
                 .map_err(storage("open the snapshots"))?;
             let threads = (syncer, env.offload);
-            let store =
-                SegmentStore::new(log, threads, vote_store.clone(), cache_retention.clone(), fault.clone());
+            let store = SegmentStore::new(
+                log,
+                threads,
+                vote_store.clone(),
+                cache_retention.clone(),
+                fault.clone(),
+            );
             let snapshot_store = SnapshotStore::in_files(snapshots, group.clone(), env.offload);
             (LogStore::Segments(store), snapshot_store)
         }

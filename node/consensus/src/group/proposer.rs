@@ -62,8 +62,12 @@ impl Proposer {
             let Proposal { tag, stamp, payload } = proposal;
             let is_large = payload.len().max(previous_bytes) >= LARGE_BYTES;
             if is_large || !self.has_recent_quorum() {
-                let processing_time = Duration::from_secs_f64(previous_bytes as f64 / FOLLOWER_BYTES_PER_SECOND);
-                self.wait_for_lease(at + self.timing.election_max * QUORUM_WAIT_TIMEOUTS + processing_time).await;
+                let processing_time =
+                    Duration::from_secs_f64(previous_bytes as f64 / FOLLOWER_BYTES_PER_SECOND);
+                self.wait_for_lease(
+                    at + self.timing.election_max * QUORUM_WAIT_TIMEOUTS + processing_time,
+                )
+                .await;
             }
             previous_bytes = payload.len();
             let responder: ProposalResponder<ClientWriteResult<TypeConfig>> =

@@ -40,7 +40,7 @@ impl GroupHandle {
             from: self.0.me,
             to: from,
         };
-        let wanted = wire::SnapshotWanted { route: Some(route), index };
+        let wanted = wire::FetchSnapshotRequest { route: Some(route), index };
         let fetch = async {
             let mut client = peers.raft(from, Lane::Snapshots).map_err(Status::from)?;
             let mut inbound = client.fetch_snapshot(wanted).await?.into_inner();

@@ -4,8 +4,8 @@ use quoris_proto::raft as wire;
 
 use super::RaftState;
 use crate::lease::Lease;
-use crate::watchdog::{Heartbeat, StallWatchdog};
 use crate::types::{GroupId, RaftId};
+use crate::watchdog::{Heartbeat, StallWatchdog};
 
 /// Configures the watchdog, if there is one, for one group.
 #[derive(Clone)]

@@ -119,7 +119,8 @@ impl GroupHandle {
         };
         let timeout = self.0.timing.election_max;
         let error = || format!("{to:016x} is lagging or unreachable");
-        self.wait_as_leader(timeout * CATCH_UP_TIMEOUTS, term, || self.can_take_over(to), error).await?;
+        self.wait_as_leader(timeout * CATCH_UP_TIMEOUTS, term, || self.can_take_over(to), error)
+            .await?;
         self.0.transfer.held_term.store(term + 1, Ordering::Relaxed);
         let is_ready = || self.0.transfer.is_idle() && self.is_caught_up(to);
         let error = || "timed out waiting for in-flight writes".to_owned();
@@ -144,7 +145,10 @@ impl GroupHandle {
     ///
     /// # Errors
     /// As [`GroupHandle::transfer_leader`].
-    pub async fn transfer_to_best_voter(&self, may_lead: impl Fn(RaftId) -> bool) -> Result<(), GroupError> {
+    pub async fn transfer_to_best_voter(
+        &self,
+        may_lead: impl Fn(RaftId) -> bool,
+    ) -> Result<(), GroupError> {
         let Some(term) = self.0.lease.led_term() else { return Ok(()) };
         let candidates = || {
             let voters = self.0.raft_state.borrow().voters.clone();

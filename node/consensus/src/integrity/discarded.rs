@@ -17,8 +17,8 @@ use quoris_storage::{Discarded, LostWrites, Position, RecordKind};
 
 use super::{Integrity, IntegrityEvent};
 use crate::group::LogStore;
-use crate::snapshot_store::SnapshotData;
 use crate::log::SegmentStore;
+use crate::snapshot_store::SnapshotData;
 
 const UNCONFIRMED: &str = "unconfirmed-";
 /// An ordinary leader crash can leave such a copy, so their number is limited.

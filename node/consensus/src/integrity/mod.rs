@@ -31,12 +31,12 @@ use tokio::time::sleep;
 
 pub(crate) use self::startup::{Startup, check_at_startup};
 use crate::codec;
-use crate::fault::GroupFault;
-use crate::group::{Role, RaftState, LogStore};
-use crate::snapshot_store::SnapshotStore;
 use crate::election_gate::ElectionGate;
-use crate::types::{GroupId, LogId, Raft, RaftId, TypeConfig, Vote};
 use crate::env::Offload;
+use crate::fault::GroupFault;
+use crate::group::{LogStore, RaftState, Role};
+use crate::snapshot_store::SnapshotStore;
+use crate::types::{GroupId, LogId, Raft, RaftId, TypeConfig, Vote};
 
 /// How often a changed watermark is synced. It bounds how far it lags after a power failure.
 const SYNC_INTERVAL: Duration = Duration::from_secs(1);
@@ -173,7 +173,8 @@ impl Integrity {
     /// Syncs the watermark and ends recoveries until the group stops.
     pub(crate) async fn run(self: Arc<Self>, mut raft_state: watch::Receiver<RaftState>) {
         loop {
-            let pause = if self.election_gate.is_recovering() { CATCH_UP_POLL } else { SYNC_INTERVAL };
+            let pause =
+                if self.election_gate.is_recovering() { CATCH_UP_POLL } else { SYNC_INTERVAL };
             tokio::select! {
                 biased;
                 _ = raft_state.wait_for(|now| now.role == Role::Stopped) => return,

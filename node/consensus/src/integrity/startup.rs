@@ -156,7 +156,9 @@ fn read(
 fn attach(store: &LogStore, watermark: &GroupWatermark) -> io::Result<()> {
     match store {
         LogStore::Segments(store) => store.with(|log| log.attach(watermark.clone()))?,
-        LogStore::Meta(store) => store.last().into_iter().for_each(|id| watermark.raise(position(id))),
+        LogStore::Meta(store) => {
+            store.last().into_iter().for_each(|id| watermark.raise(position(id)))
+        }
     }
     Ok(())
 }
@@ -203,7 +205,11 @@ mod tests {
             ("an older vote", StoredState { vote: Some(Vote::new(3, 1)), ..intact }, true),
             ("no vote in an old release", old_release(StoredState { vote: None, ..intact }), true),
             ("an older watermark", StoredState { sequence: 10, ..intact }, true),
-            ("recovering", StoredState { marks: Marks { is_recovering: true, ..marks }, ..intact }, true),
+            (
+                "recovering",
+                StoredState { marks: Marks { is_recovering: true, ..marks }, ..intact },
+                true,
+            ),
         ];
         for (name, found, is_loss) in table {
             assert_eq!(found.loss().is_some(), is_loss, "{name}");

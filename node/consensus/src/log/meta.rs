@@ -15,7 +15,7 @@ use openraft::{LogState, OptionalSend, RaftLogReader};
 use prost::Message;
 use quoris_proto::raft as wire;
 
-use super::{VoteStore, LogBounds, AsyncMeta, clamp};
+use super::{AsyncMeta, LogBounds, VoteStore, clamp};
 use crate::codec::{self, Malformed};
 use crate::fault::GroupFault;
 use crate::integrity::position;

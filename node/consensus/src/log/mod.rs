@@ -1,11 +1,11 @@
 //! openraft log stores. A shard's log is stored in segment files, and the topology group's log in
 //! the metadata store. The votes of both are in the metadata store.
 
-mod vote;
 mod meta;
 mod segments;
 #[cfg(test)]
 mod tests;
+mod vote;
 
 use std::io;
 use std::ops::{Bound, RangeBounds};
@@ -14,9 +14,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use quoris_storage::Meta;
 
-pub(crate) use self::vote::VoteStore;
 pub(crate) use self::meta::MetaLogStore;
 pub(crate) use self::segments::SegmentStore;
+pub(crate) use self::vote::VoteStore;
 use crate::env::Offload;
 
 /// The metadata store, with syncs offloaded from the node thread.

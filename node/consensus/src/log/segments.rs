@@ -9,17 +9,17 @@ use std::time::Duration;
 use futures::stream::{self, Stream, StreamExt};
 use openraft::storage::{IOFlushed, RaftLogStorage};
 use openraft::{LogState, OptionalSend, RaftLogReader};
-use quoris_storage::log::{Purge, Purged, ObsoleteFiles};
+use quoris_storage::log::{ObsoleteFiles, Purge, Purged};
 use quoris_storage::{Log, LogError, LogRange, Syncer};
 use tokio::sync::oneshot;
 
-use super::{VoteStore, LogBounds, clamp};
+use super::{LogBounds, VoteStore, clamp};
 use crate::cache_retention::LogCacheRetention;
 use crate::codec;
-use crate::fault::GroupFault;
-use crate::types::{Entry, LogId, TypeConfig, Vote};
-use crate::timeline::{Stage, EntryTimeline};
 use crate::env::Offload;
+use crate::fault::GroupFault;
+use crate::timeline::{EntryTimeline, Stage};
+use crate::types::{Entry, LogId, TypeConfig, Vote};
 
 /// Bytes read at a time for a follower or for the state machine. At least one
 /// entry is read, however large.
@@ -61,7 +61,16 @@ impl SegmentStore {
         log.set_relaxed(syncer.is_relaxed());
         bounds.set_last(log.last().map(|(index, _)| index));
         let (log, syncer) = (Mutex::new(log), Mutex::new(syncer));
-        Self(Arc::new(Inner { log, syncer, vote_store, bounds, timeline, cache_retention, fault, offload }))
+        Self(Arc::new(Inner {
+            log,
+            syncer,
+            vote_store,
+            bounds,
+            timeline,
+            cache_retention,
+            fault,
+            offload,
+        }))
     }
 
     pub(crate) fn bounds(&self) -> LogBounds {

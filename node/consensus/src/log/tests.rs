@@ -13,17 +13,17 @@ use openraft::{EntryPayload, RaftLogReader};
 use quoris_storage::{DiskMeta, GroupWatermark, Log, LogOptions, MemoryDisk, Snapshots, Syncer};
 use tokio::sync::mpsc;
 
-use super::{VoteStore, MetaLogStore, AsyncMeta, SegmentStore, clamp};
+use super::{AsyncMeta, MetaLogStore, SegmentStore, VoteStore, clamp};
 use crate::cache_retention::LogCacheRetention;
-use crate::fault::GroupFault;
-use crate::log_size::{LogSizeTracker, CompactionLimits};
-use crate::snapshot_store::{SnapshotStore, SnapshotLoader, BufferLoader};
-use crate::lease::Lease;
-use crate::machine::{StateMachine, SnapshotProgress};
-use crate::outcome::CommittedTags;
-use crate::machine_adapter::MachineAdapter;
-use crate::types::{Batch, Committed, Entry, GroupId, LogId, LogPosition, TypeConfig, Vote};
 use crate::env::Offload;
+use crate::fault::GroupFault;
+use crate::lease::Lease;
+use crate::log_size::{CompactionLimits, LogSizeTracker};
+use crate::machine::{SnapshotProgress, StateMachine};
+use crate::machine_adapter::MachineAdapter;
+use crate::outcome::CommittedTags;
+use crate::snapshot_store::{BufferLoader, SnapshotLoader, SnapshotStore};
+use crate::types::{Batch, Committed, Entry, GroupId, LogId, LogPosition, TypeConfig, Vote};
 use crate::{RaftId, Stamp};
 
 const ME: RaftId = 1;
@@ -47,7 +47,11 @@ impl StateMachine for NullMachine {
         Box::new(BufferLoader::default())
     }
 
-    fn restore(&mut self, _: Option<LogPosition>, _: Box<dyn SnapshotLoader>) -> anyhow::Result<()> {
+    fn restore(
+        &mut self,
+        _: Option<LogPosition>,
+        _: Box<dyn SnapshotLoader>,
+    ) -> anyhow::Result<()> {
         Ok(())
     }
 }
@@ -75,8 +79,12 @@ impl Parts {
     }
 
     fn segments(&self) -> SegmentStore {
-        let options =
-            LogOptions { segment_bytes: 1024, spare_bytes: 4096, cache_bytes: 256, deferred_bytes: 64 };
+        let options = LogOptions {
+            segment_bytes: 1024,
+            spare_bytes: 4096,
+            cache_bytes: 256,
+            deferred_bytes: 64,
+        };
         let log = Log::open(self.disk.clone(), Path::new("aof"), options).unwrap();
         SegmentStore::new(
             log,
@@ -96,7 +104,8 @@ impl Parts {
     fn machine(&self, snapshots: SnapshotStore) -> MachineAdapter {
         let log_size = LogSizeTracker::new(
             1,
-            tokio::sync::watch::channel(CompactionLimits { snapshot_after: u64::MAX, retained: 0 }).1,
+            tokio::sync::watch::channel(CompactionLimits { snapshot_after: u64::MAX, retained: 0 })
+                .1,
             mpsc::channel(1).0,
         );
         let machine = Rc::new(RefCell::new(NullMachine));

@@ -62,9 +62,7 @@ impl VoteStore {
     /// Records that no lease longer than `timeout` is outstanding, as little-endian milliseconds.
     pub(crate) async fn save_promise(&self, timeout: Duration) -> io::Result<()> {
         let written = async {
-            self.store
-                .meta
-                .put(&self.promise_key, &(timeout.as_millis() as u64).to_le_bytes())?;
+            self.store.meta.put(&self.promise_key, &(timeout.as_millis() as u64).to_le_bytes())?;
             self.store.flush().await
         };
         written.await.map_err(|error| self.fault.raise("write the lease duration", error))

@@ -67,7 +67,7 @@ impl Peers {
         Ok(())
     }
 
-    /// Pings `target` with this node's opaque status `news`, and returns the target's status.
+    /// Pings `target` with this node's opaque status `payload`, and returns the target's status.
     ///
     /// # Errors
     /// As [`Peers::ping`].
@@ -76,19 +76,19 @@ impl Peers {
         me: RaftId,
         target: RaftId,
         cluster_id: &str,
-        news: Bytes,
+        payload: Bytes,
     ) -> io::Result<Bytes> {
         let request = wire::PingRequest {
             cluster_id: cluster_id.to_owned(),
             from: me,
-            news,
+            payload,
             // Naming the target claims a standalone node at its address.
             to: (!self.is_tentative()).then_some(target),
         };
         let reply = self.admin(target)?.ping(request).await;
         let reply = reply.map_err(|status| rpc_error(&status))?.into_inner();
         if reply.node == target {
-            return Ok(reply.news);
+            return Ok(reply.payload);
         }
         Err(io::Error::other(format!("node {:016x} answered instead", reply.node)))
     }
@@ -106,8 +106,8 @@ impl Peers {
         to: RaftId,
     ) -> io::Result<()> {
         let (cluster_id, group_id) = (cluster_id.to_owned(), group.0.clone());
-        let request = wire::HandOverRequest { cluster_id, group_id, to };
-        let reply = self.admin(target)?.hand_over(request).await;
+        let request = wire::RequestTransferRequest { cluster_id, group_id, to };
+        let reply = self.admin(target)?.request_transfer(request).await;
         let reply = reply.map_err(|status| rpc_error(&status))?.into_inner();
         let refusal = || io::Error::new(io::ErrorKind::PermissionDenied, reply.reason);
         if reply.accepted { Ok(()) } else { Err(refusal()) }

@@ -20,8 +20,8 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Response, Status, Streaming};
 
-use super::peers::AuthChannel;
 use super::chunking;
+use super::peers::AuthChannel;
 use crate::clock::{FollowerClocks, NodeClock, Sample};
 use crate::codec::{self, Malformed};
 use crate::lease::{Grant, Lease};
@@ -83,7 +83,11 @@ struct InFlight {
 }
 
 impl AppendStream {
-    pub(super) fn open(mut client: RaftClient<AuthChannel>, follower: RaftId, acks: AckRecorder) -> Self {
+    pub(super) fn open(
+        mut client: RaftClient<AuthChannel>,
+        follower: RaftId,
+        acks: AckRecorder,
+    ) -> Self {
         let (requests, outbound) = mpsc::channel(WINDOW);
         let outbound = ReceiverStream::new(outbound).flat_map(chunking::split);
         let call = async move { client.append_stream(outbound).await };

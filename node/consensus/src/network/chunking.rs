@@ -32,17 +32,17 @@ pub(super) fn split(mut request: wire::AppendRequest) -> impl Stream<Item = wire
 
 fn announce(entry: &mut wire::Entry) -> Bytes {
     let payload = std::mem::take(&mut entry.payload);
-    entry.set_kind(wire::entry::Kind::BatchInPieces);
+    entry.set_kind(wire::entry::Kind::BatchChunked);
     entry.bytes_to_follow = payload.len() as u64;
     payload
 }
 
 fn chunk_messages(mut payload: Bytes) -> impl Iterator<Item = wire::AppendRequest> {
     let pieces = std::iter::from_fn(move || {
-        let piece = payload.split_to(CHUNK_BYTES.min(payload.len()));
-        (!piece.is_empty()).then_some(piece)
+        let chunk = payload.split_to(CHUNK_BYTES.min(payload.len()));
+        (!chunk.is_empty()).then_some(chunk)
     });
-    pieces.map(|piece| wire::AppendRequest { piece, ..Default::default() })
+    pieces.map(|chunk| wire::AppendRequest { chunk, ..Default::default() })
 }
 
 /// Reassembles requests from received messages. The stream ends after an error.
@@ -64,11 +64,11 @@ async fn complete(
     mut request: wire::AppendRequest,
     messages: &mut (impl Stream<Item = Result<wire::AppendRequest, Status>> + Unpin),
 ) -> Result<wire::AppendRequest, Status> {
-    if !request.piece.is_empty() {
+    if !request.chunk.is_empty() {
         return Err(Status::invalid_argument("unexpected chunk without a request"));
     }
     for entry in &mut request.entries {
-        if entry.kind() == wire::entry::Kind::BatchInPieces {
+        if entry.kind() == wire::entry::Kind::BatchChunked {
             entry.payload = read_payload(entry.bytes_to_follow, messages).await?;
             entry.bytes_to_follow = 0;
             entry.set_kind(wire::entry::Kind::Batch);
@@ -89,11 +89,11 @@ async fn read_payload(
     let mut payload = Vec::with_capacity(announced);
     while payload.len() < announced {
         let message = messages.next().await;
-        let piece = message.ok_or_else(|| Status::aborted("fewer bytes than announced"))??.piece;
-        if piece.is_empty() || piece.len() > announced - payload.len() {
+        let chunk = message.ok_or_else(|| Status::aborted("fewer bytes than announced"))??.chunk;
+        if chunk.is_empty() || chunk.len() > announced - payload.len() {
             return Err(Status::invalid_argument("the chunk does not match the announced size"));
         }
-        payload.extend_from_slice(&piece);
+        payload.extend_from_slice(&chunk);
     }
     Ok(payload.into())
 }
@@ -136,18 +136,18 @@ mod tests {
     #[tokio::test]
     async fn unannounced_chunk_ends_the_stream() {
         let messages: Vec<_> = stream::iter(requests()).flat_map(split).collect().await;
-        let piece = |len| wire::AppendRequest { piece: vec![1; len].into(), ..Default::default() };
+        let chunk = |len| wire::AppendRequest { chunk: vec![1; len].into(), ..Default::default() };
         let announced = |bytes_to_follow| {
             let mut entry = wire::Entry { bytes_to_follow, ..Default::default() };
-            entry.set_kind(wire::entry::Kind::BatchInPieces);
+            entry.set_kind(wire::entry::Kind::BatchChunked);
             wire::AppendRequest { entries: vec![entry], ..Default::default() }
         };
         let bad = [
-            vec![piece(1)],
-            vec![announced(3), piece(4)],
-            vec![announced(3), piece(2), announced(0)],
-            vec![announced(3), piece(2)],
-            vec![announced(u64::MAX), piece(2)],
+            vec![chunk(1)],
+            vec![announced(3), chunk(4)],
+            vec![announced(3), chunk(2), announced(0)],
+            vec![announced(3), chunk(2)],
+            vec![announced(u64::MAX), chunk(2)],
         ];
         for bad in bad {
             let count = bad.len();

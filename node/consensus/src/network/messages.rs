@@ -3,7 +3,7 @@
 use std::io;
 
 use futures::stream::{self, Stream, StreamExt as _};
-use quoris_proto::messages as wire;
+use quoris_proto::pubsub as wire;
 
 use super::admin::rpc_error;
 use super::peers::Peers;
@@ -20,13 +20,13 @@ impl Peers {
         &self,
         (me, target): (RaftId, RaftId),
         cluster_id: &str,
-        batches: impl Stream<Item = wire::Parcel> + Send + 'static,
+        batches: impl Stream<Item = wire::PublishBatch> + Send + 'static,
     ) -> io::Result<InterestStream> {
         let cluster_id = cluster_id.to_owned();
-        let introduction = Some(wire::Introduction { cluster_id, from: me, to: target });
-        let first = wire::Parcel { introduction, ..wire::Parcel::default() };
+        let hello = Some(wire::Hello { cluster_id, from: me, to: target });
+        let first = wire::PublishBatch { hello, ..wire::PublishBatch::default() };
         let outbound = stream::once(std::future::ready(first)).chain(batches);
-        let response = self.messages(target)?.converse(outbound).await;
+        let response = self.messages(target)?.relay(outbound).await;
         let response = response.map_err(|status| rpc_error(&status))?;
         let interests = response.into_inner();
         let interests = interests.take_while(|one| std::future::ready(one.is_ok()));

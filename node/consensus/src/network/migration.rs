@@ -17,11 +17,12 @@ impl Peers {
     /// Returns an error if the target is unreachable or rejects the stream.
     pub async fn open_migration_stream(
         &self,
-        opening: wire::Opening,
-        chunks: impl Stream<Item = wire::Parcel> + Send + 'static,
+        header: wire::MigrationHeader,
+        chunks: impl Stream<Item = wire::MigrationChunk> + Send + 'static,
     ) -> io::Result<ChunkAckStream> {
-        let target = opening.to;
-        let first = wire::Parcel { opening: Some(opening), ..wire::Parcel::default() };
+        let target = header.to;
+        let first =
+            wire::MigrationChunk { header: Some(header), ..wire::MigrationChunk::default() };
         let outbound = stream::once(std::future::ready(first)).chain(chunks);
         let response = self.migration(target)?.transfer(outbound).await;
         let response = response.map_err(|status| rpc_error(&status))?;

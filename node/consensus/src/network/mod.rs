@@ -1,14 +1,14 @@
 //! The client side of the cluster bus, including openraft's network implementation.
 
 mod admin;
+mod append_stream;
+pub(crate) mod chunking;
 mod dial;
 mod link;
 mod messages;
 mod migration;
 mod pacer;
 pub(crate) mod peers;
-pub(crate) mod chunking;
-mod append_stream;
 pub(crate) mod snapshot;
 
 use std::future::{Future, poll_fn};
@@ -29,19 +29,19 @@ use openraft::{EmptyNode, OptionalSend, RaftNetworkFactory, RaftNetworkV2};
 use quoris_proto::raft as wire;
 use tonic::Status;
 
-use self::pacer::Pacer;
-use self::peers::{Lane, Peers};
 pub(crate) use self::append_stream::AckRecorder;
 use self::append_stream::AppendStream;
+use self::pacer::Pacer;
+use self::peers::{Lane, Peers};
 use crate::codec;
+use crate::env::Offload;
 use crate::group::compact::ReplicationCutoff;
-use crate::snapshot_store::SnapshotData;
 use crate::integrity::ViewSource;
 use crate::lease::Lease;
 use crate::log::LogBounds;
+use crate::snapshot_store::SnapshotData;
+use crate::timeline::{EntryTimeline, Stage};
 use crate::types::{GroupId, RaftId, TypeConfig, Vote};
-use crate::timeline::{Stage, EntryTimeline};
-use crate::env::Offload;
 
 pub(crate) type Snapshot = openraft::alias::SnapshotOf<TypeConfig, SnapshotData>;
 type RpcError = RPCError<TypeConfig>;
@@ -82,7 +82,13 @@ impl RaftNetworkFactory<TypeConfig> for NetworkFactory {
             from: self.me,
             to: target,
         };
-        Network { target, route, factory: self.clone(), stream: Mutex::new(None), lane: Lane::Control }
+        Network {
+            target,
+            route,
+            factory: self.clone(),
+            stream: Mutex::new(None),
+            lane: Lane::Control,
+        }
     }
 }
 
@@ -208,7 +214,9 @@ where
                 Event::Request(Some(request)) => {
                     let next = request.prev_log_id.map_or(0, |it| it.index + 1);
                     if *lane == Lane::Entries && ours.log_bounds.is_purged(next) {
-                        return Some(Err(Status::aborted("the entries that the follower needs have been purged")));
+                        return Some(Err(Status::aborted(
+                            "the entries that the follower needs have been purged",
+                        )));
                     }
                     self.pacer.on_sent(&request);
                     self.next_index.get_or_insert(next);
@@ -297,8 +305,13 @@ impl RaftNetworkV2<TypeConfig> for Network {
                 Err(error) => return Ok(input.take(1).map(move |_| Err(error.clone())).boxed()),
             }
             let pacer = Pacer::new(self.factory.log_bounds.clone());
-            let session =
-                Session { network: self, input: Some(input), pacer, next_index: None, is_done: false };
+            let session = Session {
+                network: self,
+                input: Some(input),
+                pacer,
+                next_index: None,
+                is_done: false,
+            };
             Ok(stream::unfold(session, Session::next).boxed())
         })
     }
@@ -309,7 +322,8 @@ impl RaftNetworkV2<TypeConfig> for Network {
         _option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RpcError> {
         let message = self.vote_request(&request);
-        let mut client = self.factory.peers.raft(self.target, Lane::Control).map_err(unreachable)?;
+        let mut client =
+            self.factory.peers.raft(self.target, Lane::Control).map_err(unreachable)?;
         let reply = client.vote(message).await;
         vote_response(reply.map_err(|status| failed(&status))?.into_inner())
     }
@@ -320,7 +334,8 @@ impl RaftNetworkV2<TypeConfig> for Network {
         _option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RpcError> {
         let message = self.vote_request(&request);
-        let mut client = self.factory.peers.raft(self.target, Lane::Control).map_err(unreachable)?;
+        let mut client =
+            self.factory.peers.raft(self.target, Lane::Control).map_err(unreachable)?;
         let reply = client.pre_vote(message).await;
         vote_response(reply.map_err(|status| failed(&status))?.into_inner())
     }
@@ -332,7 +347,8 @@ impl RaftNetworkV2<TypeConfig> for Network {
         cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         _option: RPCOption,
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
-        let mut client = self.factory.peers.raft(self.target, Lane::Snapshots).map_err(unreachable)?;
+        let mut client =
+            self.factory.peers.raft(self.target, Lane::Snapshots).map_err(unreachable)?;
         let unreadable = |error: io::Error| StreamingError::Unreachable(Unreachable::new(&error));
         let mut header =
             snapshot::header(self.route.clone(), Some(&vote), &snapshot).map_err(unreadable)?;
@@ -367,7 +383,8 @@ impl RaftNetworkV2<TypeConfig> for Network {
             to_node: *request.to_node_id(),
             last: request.last_log_id().copied().map(codec::log_id_to_wire),
         };
-        let mut client = self.factory.peers.raft(self.target, Lane::Control).map_err(unreachable)?;
+        let mut client =
+            self.factory.peers.raft(self.target, Lane::Control).map_err(unreachable)?;
         let reply = client.transfer_leader(message).await;
         let reply = reply.map_err(|status| failed(&status))?.into_inner();
         if reply.accepted {

@@ -11,8 +11,8 @@ use std::sync::{Arc, Mutex};
 use hyper::client::conn::http2::SendRequest;
 use quoris_backoff::Backoff;
 use quoris_proto::admin::admin_client::AdminClient;
-use quoris_proto::messages::messages_client::MessagesClient;
 use quoris_proto::migration::migration_client::MigrationClient;
+use quoris_proto::pubsub::pub_sub_client::PubSubClient;
 use quoris_proto::raft::raft_client::RaftClient;
 use tonic::body::Body;
 use tonic::codegen::http::Uri;
@@ -184,8 +184,8 @@ impl Peers {
             .max_encoding_message_size(MESSAGE_BYTES_MAX))
     }
 
-    pub(super) fn messages(&self, target: RaftId) -> io::Result<MessagesClient<AuthChannel>> {
-        let client = MessagesClient::with_origin(self.channel(target, Lane::PubSub)?, origin());
+    pub(super) fn messages(&self, target: RaftId) -> io::Result<PubSubClient<AuthChannel>> {
+        let client = PubSubClient::with_origin(self.channel(target, Lane::PubSub)?, origin());
         Ok(client.max_decoding_message_size(MESSAGE_BYTES_MAX))
     }
 

@@ -9,9 +9,9 @@ use quoris_proto::raft::snapshot_chunk::Part;
 
 use super::Snapshot;
 use crate::codec;
+use crate::env::Offload;
 use crate::snapshot_store::SnapshotData;
 use crate::types::Vote;
-use crate::env::Offload;
 
 /// Small enough for many to fit the stream's window.
 const CHUNK_BYTES: usize = 256 << 10;

@@ -29,7 +29,8 @@ const LABEL: &[u8] = b"quoris bus ed25519 1";
 /// Error for a peer that presents a different key.
 const WRONG_SECRET: &str = "the cluster secret is wrong";
 /// The PKCS #8 prefix of a 32-byte Ed25519 key (RFC 8410).
-const PKCS8_PREFIX: [u8; 16] = [0x30, 0x2e, 2, 1, 0, 0x30, 5, 6, 3, 0x2b, 0x65, 0x70, 4, 0x22, 4, 0x20];
+const PKCS8_PREFIX: [u8; 16] =
+    [0x30, 0x2e, 2, 1, 0, 0x30, 5, 6, 3, 0x2b, 0x65, 0x70, 4, 0x22, 4, 0x20];
 
 /// Mutual TLS configurations for both ends of a connection.
 #[derive(Clone)]

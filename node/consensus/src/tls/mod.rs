@@ -93,7 +93,11 @@ impl BusTls {
 
     /// Performs the client handshake on `stream`, if encryption is enabled. `address` is used for
     /// logging.
-    pub(crate) async fn connect<S: Stream>(&self, stream: S, address: &str) -> io::Result<BusStream<S>> {
+    pub(crate) async fn connect<S: Stream>(
+        &self,
+        stream: S,
+        address: &str,
+    ) -> io::Result<BusStream<S>> {
         let result = self.try_connect(stream).await;
         self.log_handshake_result(address, result.as_ref().err(), "connect with TLS");
         result
@@ -115,7 +119,9 @@ impl BusTls {
                 // The name is not checked: the key proves cluster membership, and each call names
                 // its target.
                 let name = ServerName::try_from("node").expect("it is a name");
-                BusStream::encrypted(self.run_handshake(connector.connect(name, opened)).await?.into())
+                BusStream::encrypted(
+                    self.run_handshake(connector.connect(name, opened)).await?.into(),
+                )
             }
         };
         Ok(wire.revocable(revocation))
@@ -169,7 +175,9 @@ impl BusTls {
         let thread = self.0.thread.get_or_init(|| match self.0.offload {
             Offload::Inline => None,
             Offload::Threads => HandshakeThread::start()
-                .inspect_err(|error| tracing::error!(%error, "failed to start the handshake thread"))
+                .inspect_err(
+                    |error| tracing::error!(%error, "failed to start the handshake thread"),
+                )
                 .ok(),
         });
         match thread {

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use futures::future::select_all;
 use quoris_consensus::{LogPosition, Outcome, RaftId, RaftState};
 
-use crate::common::{TestAddressBook, NodeConfig, Node, TIMEOUT, Setup};
+use crate::common::{Node, NodeConfig, Setup, TIMEOUT, TestAddressBook};
 
 pub struct Cluster {
     pub configs: BTreeMap<RaftId, NodeConfig>,
@@ -65,7 +65,9 @@ impl Cluster {
             match self.leader().await.propose(payload.clone()).await {
                 Ok(position) => return position,
                 Err(Outcome::NotAppended { .. }) => tokio::task::yield_now().await,
-                Err(Outcome::Unknown) => panic!("unexpected unknown outcome: no node was killed during this write"),
+                Err(Outcome::Unknown) => {
+                    panic!("unexpected unknown outcome: no node was killed during this write")
+                }
             }
         }
     }

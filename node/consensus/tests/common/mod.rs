@@ -15,11 +15,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::LocalBoxFuture;
 use quoris_consensus::{
-    AddressBook, Admin, Admission, Announcement, ArchiveOptions, Bus, BusTls, Clock, Committed,
-    Durability, Encryption, GroupHandle, GroupId, GroupOptions, SnapshotLoader, LogKind, LogPosition,
-    StateMachine, NodeClock, Offload, Outcome, Peers, SnapshotProgress, Proposal, ProposeError, StallWatchdog, RaftId,
-    Registry, RngScope, Secret, CompactionLimits, Stamp, RaftState, Tcp, Timing, Transport, BufferLoader, GroupEnv,
-    sync_inline, sync_on_threads,
+    AddressBook, Admin, Admission, Announcement, ArchiveOptions, BufferLoader, Bus, BusTls, Clock,
+    Committed, CompactionLimits, Durability, Encryption, GroupEnv, GroupHandle, GroupId,
+    GroupOptions, LogKind, LogPosition, NodeClock, Offload, Outcome, Peers, Proposal, ProposeError,
+    RaftId, RaftState, Registry, RngScope, Secret, SnapshotLoader, SnapshotProgress, StallWatchdog,
+    Stamp, StateMachine, Tcp, Timing, Transport, sync_inline, sync_on_threads,
 };
 use quoris_storage::{Compaction, Disk, DiskMeta, LogOptions, MemoryDisk, Meta, RealDisk};
 use tokio::net::TcpListener;
@@ -110,7 +110,8 @@ impl StateMachine for RecordingMachine {
         loaded: Box<dyn SnapshotLoader>,
     ) -> anyhow::Result<()> {
         let loaded: Box<dyn std::any::Any> = loaded;
-        let loaded = loaded.downcast::<BufferLoader>().expect("the loader was created by this machine");
+        let loaded =
+            loaded.downcast::<BufferLoader>().expect("the loader was created by this machine");
         let mut bytes = &loaded.0[..];
         self.entries.clear();
         while let Some((head, rest)) = bytes.split_first_chunk::<4>() {
@@ -324,8 +325,10 @@ impl NodeConfig {
         let tls = BusTls::new(secret, self.setup.encryption, Offload::Threads);
         let book = Arc::new(self.book.clone());
         let peers = Peers::new(transport.clone(), book, secret, tls, self.setup.timing, self.id);
-        let watchdog =
-            self.setup.watchdog.then(|| StallWatchdog::new(&peers, self.setup.timing, Duration::from_secs(5)));
+        let watchdog = self
+            .setup
+            .watchdog
+            .then(|| StallWatchdog::new(&peers, self.setup.timing, Duration::from_secs(5)));
         let (disk, meta): (Arc<dyn Disk>, Arc<dyn Meta>) = if self.setup.real {
             let disk: Arc<dyn Disk> = Arc::new(RealDisk);
             let dir = self.dir.path().join("meta");
@@ -375,7 +378,10 @@ impl NodeConfig {
             timing: self.setup.timing,
             durability: Durability::Always,
             log,
-            compaction: CompactionLimits { snapshot_after: self.setup.snapshot_log_bytes, retained: self.setup.kept },
+            compaction: CompactionLimits {
+                snapshot_after: self.setup.snapshot_log_bytes,
+                retained: self.setup.kept,
+            },
             data_dir: self.path("meta"),
             has_replicas: true,
         }
@@ -394,7 +400,11 @@ impl Node {
         outcome.expect("a proposal has an outcome").expect("and only one")
     }
 
-    pub async fn wait_for_state(&self, what: &str, is_true: impl FnMut(&RaftState) -> bool) -> RaftState {
+    pub async fn wait_for_state(
+        &self,
+        what: &str,
+        is_true: impl FnMut(&RaftState) -> bool,
+    ) -> RaftState {
         let mut watched = self.group.watch();
         until(&mut watched, &format!("node {} {what}", self.id), is_true).await;
         watched.borrow().clone()

@@ -70,7 +70,9 @@ impl CommandCatalog {
             } else {
                 numbering.push(Numbering::Subcommands(first));
             }
-            entries.extend(subs.iter().map(|sub| CatalogEntry { container: Some(command), command: sub }));
+            entries.extend(
+                subs.iter().map(|sub| CatalogEntry { container: Some(command), command: sub }),
+            );
         }
         CommandCatalog { table, numbering, entries }
     }
@@ -102,7 +104,9 @@ impl CommandCatalog {
         let (id, command) = self.table.find(&args[0])?;
         match self.numbering[id.0 as usize] {
             Numbering::Single(number) => Some((number, true)),
-            Numbering::ContainerAndSubcommands(first) if args.len() == 1 => Some((first - 1, false)),
+            Numbering::ContainerAndSubcommands(first) if args.len() == 1 => {
+                Some((first - 1, false))
+            }
             Numbering::Subcommands(first) | Numbering::ContainerAndSubcommands(first) => {
                 let Run::Container(subs) = command.run else { return None };
                 let word = args.try_get(1)?;
@@ -131,15 +135,28 @@ impl CommandCatalog {
         let (first, subs): (u16, &[Command]) = match (self.numbering[id.0 as usize], &command.run) {
             (Numbering::Subcommands(first), Run::Container(subs)) => (first, subs),
             (Numbering::ContainerAndSubcommands(first), Run::Container(subs)) => (first - 1, subs),
-            (Numbering::Single(first) | Numbering::Subcommands(first) | Numbering::ContainerAndSubcommands(first), _) => (first, &[]),
+            (
+                Numbering::Single(first)
+                | Numbering::Subcommands(first)
+                | Numbering::ContainerAndSubcommands(first),
+                _,
+            ) => (first, &[]),
         };
         let Some(word) = words.next() else {
             let runs_alone = !matches!(self.numbering[id.0 as usize], Numbering::Subcommands(_));
             let count = subs.len() as u16 + u16::from(runs_alone);
-            return Some(RuleTarget { numbers: first..first + count, has_subcommands: !subs.is_empty() });
+            return Some(RuleTarget {
+                numbers: first..first + count,
+                has_subcommands: !subs.is_empty(),
+            });
         };
         let at = subs.iter().position(|sub| word.eq_ignore_ascii_case(sub.spec.name))? as u16;
-        let number = first + at + u16::from(matches!(self.numbering[id.0 as usize], Numbering::ContainerAndSubcommands(_)));
+        let number = first
+            + at
+            + u16::from(matches!(
+                self.numbering[id.0 as usize],
+                Numbering::ContainerAndSubcommands(_)
+            ));
         Some(RuleTarget { numbers: number..number + 1, has_subcommands: false })
     }
 }

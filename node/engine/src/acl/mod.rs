@@ -27,7 +27,7 @@ mod selector;
 #[cfg(test)]
 mod tests;
 
-pub use catalog::{CommandCatalog, CatalogEntry};
+pub use catalog::{CatalogEntry, CommandCatalog};
 pub use denial::Denial;
 pub use error::AclParseError;
 pub use patterns::RuleFormat;

@@ -113,8 +113,11 @@ impl KeyPattern {
     /// [`RuleFormat::Exact`] writes a full-access `*` as `%RW~*`.
     pub(super) fn rule(&self, rule_format: RuleFormat) -> Vec<u8> {
         let looks_like_allkeys = self.access == Access::FULL && self.pattern.text == b"*";
-        let sign =
-            if rule_format == RuleFormat::Exact && looks_like_allkeys { "%RW~" } else { self.access.prefix() };
+        let sign = if rule_format == RuleFormat::Exact && looks_like_allkeys {
+            "%RW~"
+        } else {
+            self.access.prefix()
+        };
         [sign.as_bytes(), &self.pattern.text].concat()
     }
 }

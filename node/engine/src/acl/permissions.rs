@@ -7,7 +7,7 @@ use quoris_resp::split_words;
 
 use super::catalog::CommandCatalog;
 use super::selector::Selector;
-use super::{Denial, AclParseError, RuleFormat};
+use super::{AclParseError, Denial, RuleFormat};
 use crate::command::{Args, Command};
 use crate::error::Result;
 
@@ -112,7 +112,11 @@ impl Permissions {
     ///
     /// # Errors
     /// Returns Redis's error for a denied `BY` or `GET` option of `SORT`.
-    pub fn check_pattern_options(&self, (number, command): (u16, &Command), args: &Args<'_>) -> Result {
+    pub fn check_pattern_options(
+        &self,
+        (number, command): (u16, &Command),
+        args: &Args<'_>,
+    ) -> Result {
         let Some(error) = crate::commands::reads_by_pattern(command, args) else { return Ok(()) };
         let may = |selector: &Selector| {
             selector.reads_all_keys() && selector.check((number, command), args).is_ok()

@@ -9,7 +9,7 @@ use core::fmt::Write as _;
 
 use super::catalog::CommandCatalog;
 use super::patterns::{Access, KeyPattern, Pattern, RuleFormat};
-use super::{Denial, AclParseError, has_whitespace};
+use super::{AclParseError, Denial, has_whitespace};
 use crate::command::{Args, Command, Run};
 use crate::spec::{Categories, Channels, Flags};
 
@@ -135,7 +135,12 @@ impl Selector {
     }
 
     /// Allows or denies commands by `@category`, by name, or by name and first argument.
-    fn apply_command_rule(&mut self, allow: bool, name: &str, catalog: &CommandCatalog) -> Result<(), AclParseError> {
+    fn apply_command_rule(
+        &mut self,
+        allow: bool,
+        name: &str,
+        catalog: &CommandCatalog,
+    ) -> Result<(), AclParseError> {
         if ABSENT.split(' ').any(|absent| absent == name) {
             // Only recorded, below.
         } else if let Some(category) = name.strip_prefix('@') {
@@ -226,7 +231,10 @@ impl Selector {
             args.try_get(1).is_some_and(|arg| arg.eq_ignore_ascii_case(word.as_bytes()))
         };
         command.spec.flags.has(Flags::NO_AUTH)
-            || self.first_args.iter().any(|(command, word)| *command == number && is_first_arg(word))
+            || self
+                .first_args
+                .iter()
+                .any(|(command, word)| *command == number && is_first_arg(word))
     }
 
     fn allows_key(&self, key: &[u8], access: Access) -> bool {

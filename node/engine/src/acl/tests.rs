@@ -62,7 +62,9 @@ fn check(permissions: &Permissions, line: &str, catalog: &CommandCatalog) -> Res
     let listed = &catalog.entries()[usize::from(number)];
     let checked = permissions.check((number, listed.command), &args);
     checked.map_err(|denial| denial.explain_verbose(b"al", listed, &args))?;
-    permissions.check_pattern_options((number, listed.command), &args).map_err(|error| error.to_string())
+    permissions
+        .check_pattern_options((number, listed.command), &args)
+        .map_err(|error| error.to_string())
 }
 
 #[test]
@@ -182,7 +184,8 @@ fn one_selector_must_allow_the_whole_request() {
         ("+sort ~a", "sort a get x by b*", Err(denied_option("GET"))),
         ("+sort ~a %R~*", "sort a by b* get #", Ok(())),
     ] {
-        let permissions = parse_rules(rules, &catalog).unwrap_or_else(|error| panic!("{rules}: {error}"));
+        let permissions =
+            parse_rules(rules, &catalog).unwrap_or_else(|error| panic!("{rules}: {error}"));
         assert_eq!(check(&permissions, line, &catalog), expected, "{rules}: {line}");
         // A replica that decodes the permissions from the log reaches the same decision.
         let texts = permissions.encode(&catalog);

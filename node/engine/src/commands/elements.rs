@@ -33,7 +33,11 @@ pub fn write_or_null(reply: &mut Writer<'_>, element: Option<Element<'_>>) {
 ///
 /// This is a partial Fisher-Yates shuffle. Only swapped positions are stored, so the cost depends
 /// on `count` and not on `len`.
-pub fn sample_indexes(len: usize, count: usize, mut below: impl FnMut(usize) -> usize) -> Vec<usize> {
+pub fn sample_indexes(
+    len: usize,
+    count: usize,
+    mut below: impl FnMut(usize) -> usize,
+) -> Vec<usize> {
     let mut moved = BTreeMap::new();
     (0..count)
         .map(|at| {
@@ -57,7 +61,8 @@ pub fn exceeds(reply: &Writer<'_>, start: usize, max_bytes: usize) -> bool {
 }
 
 /// The compatibility note for commands that use [`RepeatGuard`].
-pub const REPEAT_NOTE: &str = "Fails if an argument is repeated and the reply would exceed the maximum string length.";
+pub const REPEAT_NOTE: &str =
+    "Fails if an argument is repeated and the reply would exceed the maximum string length.";
 
 /// Limits the size of a reply when the request names the same key or element repeatedly.
 pub struct RepeatGuard {
@@ -85,7 +90,11 @@ impl RepeatGuard {
         if reply.is_truncated() {
             return Err(REPLY_TOO_LARGE);
         }
-        if reply.mark() - self.start <= self.max_bytes { Ok(()) } else { self.check_duplicates(names) }
+        if reply.mark() - self.start <= self.max_bytes {
+            Ok(())
+        } else {
+            self.check_duplicates(names)
+        }
     }
 
     #[cold]

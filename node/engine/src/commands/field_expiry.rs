@@ -14,7 +14,7 @@ use crate::context::{Expiring, ReadCx, WriteCx};
 use crate::error::{CommandError, Result};
 use crate::spec::{Arg, one_of, token};
 use crate::types::{Hash, Set};
-use crate::version::{UPGRADE_PENDING, REDIS_8_8};
+use crate::version::{REDIS_8_8, UPGRADE_PENDING};
 
 /// `NX`, `XX`, `GT` or `LT`.
 pub const CONDITION: Arg = one_of(
@@ -181,7 +181,9 @@ impl Condition {
 
 /// Parses the arguments after the time in the `EXPIRE` family: an optional condition and the parts,
 /// in either order.
-fn parse_condition_and_parts<T: PartSyntax>(args: &Args<'_>) -> Result<(Option<Condition>, Range<usize>)> {
+fn parse_condition_and_parts<T: PartSyntax>(
+    args: &Args<'_>,
+) -> Result<(Option<Condition>, Range<usize>)> {
     const TWO_CONDITIONS: CommandError =
         CommandError::fixed("ERR Multiple condition flags specified");
     let [missing, repeated, incomplete] = T::MISPLACED;
@@ -267,7 +269,11 @@ pub fn expire<T: PartSyntax>(
 ///
 /// # Errors
 /// Returns `WRONGTYPE` or an argument error.
-pub fn persist<T: PartSyntax>(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
+pub fn persist<T: PartSyntax>(
+    cx: &mut WriteCx<'_>,
+    args: Args<'_>,
+    reply: &mut Writer<'_>,
+) -> Result {
     let (key, now_ms) = (cx.key(&args, 1), cx.now_ms());
     cx.get::<T>(&key)?;
     let first = first_part_index::<T>(&args)?;
@@ -310,11 +316,13 @@ pub fn reply_ttls<T: PartSyntax>(
     let first = first_part_index::<T>(&args)?;
     reply.array(args.len() - first);
     for part in args.from(first) {
-        reply.integer(match collection.and_then(|collection| collection.deadline_ms(part, cx.expiry_ms())) {
-            None => NO_PART,
-            Some(None) => NO_TTL,
-            Some(Some(at_ms)) => convert(at_ms, cx.now_before(at_ms)) as i64,
-        });
+        reply.integer(
+            match collection.and_then(|collection| collection.deadline_ms(part, cx.expiry_ms())) {
+                None => NO_PART,
+                Some(None) => NO_TTL,
+                Some(Some(at_ms)) => convert(at_ms, cx.now_before(at_ms)) as i64,
+            },
+        );
     }
     Ok(())
 }
@@ -337,7 +345,11 @@ mod tests {
             ("9223372036854775807", TimeUnit::Seconds, Err(TOO_FAR)),
             ("-1", TimeUnit::Seconds, Err(NEGATIVE_TIME)),
         ] {
-            assert_eq!(parse_expire_time(text.as_bytes(), unit, 1000, "x"), expected, "{text} {unit:?}");
+            assert_eq!(
+                parse_expire_time(text.as_bytes(), unit, 1000, "x"),
+                expected,
+                "{text} {unit:?}"
+            );
         }
     }
 }

@@ -4,12 +4,12 @@
 use core::ops::Range;
 
 use crate::command::Args;
-use crate::commands::field_expiry::{part_range, parse_expire_time, unknown_argument};
 use crate::commands::expiry_options::TimeUnit;
+use crate::commands::field_expiry::{parse_expire_time, part_range, unknown_argument};
 use crate::commands::options::is;
 use crate::context::{Expiry, WriteCx};
 use crate::error::{CommandError, Result};
-use crate::version::{UPGRADE_PENDING, REDIS_8_8};
+use crate::version::{REDIS_8_8, UPGRADE_PENDING};
 
 /// The error of `HSETEX` and `SADDEX` for conflicting expiration options.
 pub const ONE_EXPIRY_OR_KEEPTTL: CommandError =
@@ -77,7 +77,8 @@ impl Options {
                 part_args = Some(range);
                 continue;
             } else {
-                let (must_exist, both) = grammar.existence_option(arg).ok_or_else(|| unknown_argument(arg))?;
+                let (must_exist, both) =
+                    grammar.existence_option(arg).ok_or_else(|| unknown_argument(arg))?;
                 if exist.replace(must_exist).is_some() {
                     return Err(both);
                 }

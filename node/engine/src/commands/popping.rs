@@ -49,7 +49,8 @@ impl<End> MultiPopArgs<End> {
         };
         let keys = positive(args.get(at), NUMKEYS)?;
         let first = at + 1;
-        let end_index = keys.checked_add(first).filter(|end_index| *end_index < args.len()).ok_or(SYNTAX)?;
+        let end_index =
+            keys.checked_add(first).filter(|end_index| *end_index < args.len()).ok_or(SYNTAX)?;
         let end = parse_end(args.get(end_index))?;
         let count = match args.len() - end_index {
             1 => 1,

@@ -18,17 +18,27 @@ const FLAGS: Flags = Flags::INTERNAL.or(Flags::NOSCRIPT);
 ///
 /// Starts the replication stream with the given name, or stops it if the name is omitted.
 const FEED: Command = Command {
-    spec: Spec::new("quoris.feed", Group::Server, "0.1.0", "Starts or stops the replication stream.")
-        .args(&[string("name").optional()])
-        .flags(FLAGS),
+    spec: Spec::new(
+        "quoris.feed",
+        Group::Server,
+        "0.1.0",
+        "Starts or stops the replication stream.",
+    )
+    .args(&[string("name").optional()])
+    .flags(FLAGS),
     run: Run::Write(feed),
 };
 
 /// quoris.tell arg [arg …]
 const PROPAGATE: Command = Command {
-    spec: Spec::new("quoris.tell", Group::Server, "0.1.0", "Appends a non-write command to the replication stream.")
-        .args(&[string("arg").multiple()])
-        .flags(FLAGS),
+    spec: Spec::new(
+        "quoris.tell",
+        Group::Server,
+        "0.1.0",
+        "Appends a non-write command to the replication stream.",
+    )
+    .args(&[string("arg").multiple()])
+    .flags(FLAGS),
     run: Run::Write(propagate),
 };
 

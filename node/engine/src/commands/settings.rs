@@ -35,8 +35,9 @@ const CONFIG: Command = Command {
     }),
 };
 
-const DATABASES_IN_USE: CommandError =
-    CommandError::fixed("ERR cannot reduce 'databases': a database above the new limit contains keys");
+const DATABASES_IN_USE: CommandError = CommandError::fixed(
+    "ERR cannot reduce 'databases': a database above the new limit contains keys",
+);
 
 /// Applies all settings atomically.
 fn setting(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
@@ -47,7 +48,8 @@ fn setting(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resu
         set(&mut settings, name, value)?;
     }
     let keyspace = cx.keyspace_mut();
-    if (settings.databases..keyspace.database_count()).any(|db| keyspace.database(db).len_with_staged() > 0)
+    if (settings.databases..keyspace.database_count())
+        .any(|db| keyspace.database(db).len_with_staged() > 0)
     {
         return Err(DATABASES_IN_USE);
     }

@@ -17,17 +17,27 @@ const FLAGS: Flags = Flags::INTERNAL.or(Flags::NOSCRIPT);
 ///
 /// Changes all slots atomically. Slots that this attempt has already changed are left as they are.
 const SLOTS: Command = Command {
-    spec: Spec::new("quoris.slots", Group::Server, "0.1.0", "Changes the ownership state of slots.")
-        .args(&[string("change"), string("job"), integer("attempt"), string("range").multiple()])
-        .flags(FLAGS),
+    spec: Spec::new(
+        "quoris.slots",
+        Group::Server,
+        "0.1.0",
+        "Changes the ownership state of slots.",
+    )
+    .args(&[string("change"), string("job"), integer("attempt"), string("range").multiple()])
+    .flags(FLAGS),
     run: Run::Write(slots),
 };
 
 /// quoris.import job attempt chunk
 const IMPORT: Command = Command {
-    spec: Spec::new("quoris.import", Group::Server, "0.1.0", "Imports a migration chunk into staged slots.")
-        .args(&[string("job"), integer("attempt"), string("chunk")])
-        .flags(FLAGS),
+    spec: Spec::new(
+        "quoris.import",
+        Group::Server,
+        "0.1.0",
+        "Imports a migration chunk into staged slots.",
+    )
+    .args(&[string("job"), integer("attempt"), string("chunk")])
+    .flags(FLAGS),
     run: Run::Write(import_chunk),
 };
 

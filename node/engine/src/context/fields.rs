@@ -167,7 +167,8 @@ impl WriteCx<'_> {
                 return self.get_mut::<T>(key);
             }
         }
-        let entry = self.keyspace.database_mut(self.db).get_mut(key).expect("the key was just found");
+        let entry =
+            self.keyspace.database_mut(self.db).get_mut(key).expect("the key was just found");
         entry.collection_mut().map(Some).ok_or(WRONG_TYPE)
     }
 
@@ -189,7 +190,8 @@ impl WriteCx<'_> {
                 return self.get_or_new::<T>(key);
             }
         }
-        let entry = self.keyspace.database_mut(self.db).get_mut(key).expect("the key was just found");
+        let entry =
+            self.keyspace.database_mut(self.db).get_mut(key).expect("the key was just found");
         entry.collection_mut().ok_or(WRONG_TYPE)
     }
 

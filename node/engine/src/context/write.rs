@@ -8,8 +8,8 @@ use crate::error::{Result, WRONG_TYPE};
 use crate::growth::{REPEATED_ARGS_MIN, check_repeated_sources};
 use crate::keyspace::usage::AccessClock;
 use crate::keyspace::{
-    PriorState, Collection, Content, Entry, Expiry, Key, KeyHasher, Keyspace, ValueBuilder, StringRef,
-    Value, ValueRef,
+    Collection, Content, Entry, Expiry, Key, KeyHasher, Keyspace, PriorState, StringRef, Value,
+    ValueBuilder, ValueRef,
 };
 use crate::propagation;
 use crate::rng::Rng;
@@ -259,7 +259,12 @@ impl WriteCx<'_> {
     }
 
     /// Sets a key's idle time in seconds or its LFU counter, whichever the eviction policy tracks.
-    pub(crate) fn set_lru_or_lfu(&mut self, key: &Key<'_>, idle: Option<u64>, frequency: Option<u8>) {
+    pub(crate) fn set_lru_or_lfu(
+        &mut self,
+        key: &Key<'_>,
+        idle: Option<u64>,
+        frequency: Option<u8>,
+    ) {
         let clock = self.clock();
         if let Some(entry) = self.keyspace.database_mut(self.db).get_mut(key)
             && let Some(record) = clock.encode(idle, frequency)

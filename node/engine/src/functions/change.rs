@@ -118,7 +118,11 @@ impl Functions {
     ///
     /// # Errors
     /// Returns Redis's error reply for the failed command.
-    pub(crate) fn apply(&mut self, change: Change<'_>, host: &mut dyn ScriptHost) -> Result<ChangeReply> {
+    pub(crate) fn apply(
+        &mut self,
+        change: Change<'_>,
+        host: &mut dyn ScriptHost,
+    ) -> Result<ChangeReply> {
         match change {
             Change::Load { source, replace } => return self.load(source, replace, host),
             Change::Delete { name } => self.delete(name)?,
@@ -128,7 +132,12 @@ impl Functions {
         Ok(ChangeReply::Done)
     }
 
-    fn load(&mut self, source: &[u8], replace: bool, host: &mut dyn ScriptHost) -> Result<ChangeReply> {
+    fn load(
+        &mut self,
+        source: &[u8],
+        replace: bool,
+        host: &mut dyn ScriptHost,
+    ) -> Result<ChangeReply> {
         let header = Header::parse(source)?;
         let name = String::from(header.name());
         if !replace && self.libraries.contains_key(&name) {

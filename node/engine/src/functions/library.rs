@@ -9,7 +9,7 @@ use alloc::vec::Vec;
 
 use crate::command::Args;
 use crate::error::{CommandError, Result};
-use crate::scripting::{ScriptKind, RegisteredFunction, Script, ScriptFlags, ScriptHost, Sha};
+use crate::scripting::{RegisteredFunction, Script, ScriptFlags, ScriptHost, ScriptKind, Sha};
 
 const NO_METADATA: CommandError = CommandError::fixed("ERR Missing library metadata");
 const BAD_METADATA: CommandError = CommandError::fixed("ERR Invalid library metadata");
@@ -108,10 +108,11 @@ impl<'a> Header<'a> {
         if registered.is_empty() {
             return Err(NO_FUNCTIONS);
         }
-        let functions = registered.into_iter().map(|RegisteredFunction { name, description, flags }| {
-            let part = ScriptKind::Function(name.as_str().into());
-            Function { name, description, script: script(part, flags) }
-        });
+        let functions =
+            registered.into_iter().map(|RegisteredFunction { name, description, flags }| {
+                let part = ScriptKind::Function(name.as_str().into());
+                Function { name, description, script: script(part, flags) }
+            });
         Ok(Library { functions: functions.collect(), name: self.name, source })
     }
 }

@@ -30,7 +30,7 @@ use alloc::rc::Rc;
 use alloc::string::String;
 use alloc::vec::Vec;
 
-pub(crate) use self::change::{ChangeReply, Change};
+pub(crate) use self::change::{Change, ChangeReply};
 pub(crate) use self::library::Library;
 pub use self::plan::FunctionPlan;
 use crate::error::Result;
@@ -155,7 +155,8 @@ impl Functions {
         if version <= self.version {
             return Ok(false);
         }
-        let mut next = Functions { version, predeleted: self.predeleted.clone(), ..Self::default() };
+        let mut next =
+            Functions { version, predeleted: self.predeleted.clone(), ..Self::default() };
         for source in sources {
             let header = library::Header::parse(source)?;
             let known = self.libraries.get(header.name()).filter(|known| *known.source == *source);

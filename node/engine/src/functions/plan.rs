@@ -4,7 +4,7 @@ use alloc::vec::Vec;
 
 use quoris_resp::Writer;
 
-use super::{ChangeReply, Change, Functions};
+use super::{Change, ChangeReply, Functions};
 use crate::command::Args;
 use crate::engine::Engine;
 use crate::error::Result;
@@ -66,7 +66,11 @@ impl Engine {
         let answer = next.apply(change, self.scripting.borrow_host()?.get())?;
         if !next.is_same(current) {
             let sources = next.sources().map(<[u8]>::to_vec).collect();
-            return Ok(FunctionPlan { reply: answer, sources: Some(sources), requested: Vec::new() });
+            return Ok(FunctionPlan {
+                reply: answer,
+                sources: Some(sources),
+                requested: Vec::new(),
+            });
         }
         let preloaded = current.preloaded.difference(&next.preloaded);
         let requested = preloaded.chain(current.predeleted.difference(&next.predeleted));
@@ -103,7 +107,8 @@ impl Engine {
     /// Returns whether the requests for all `names` were recorded; see [`FunctionPlan::requested`].
     pub fn are_function_requests_recorded(&self, names: &[Vec<u8>]) -> bool {
         let current = &self.scripting.functions;
-        let is_open = |name: &str| current.preloaded.contains(name) || current.predeleted.contains(name);
+        let is_open =
+            |name: &str| current.preloaded.contains(name) || current.predeleted.contains(name);
         !names.iter().any(|name| core::str::from_utf8(name).is_ok_and(is_open))
     }
 

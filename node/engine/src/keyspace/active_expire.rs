@@ -18,11 +18,11 @@ use alloc::vec::Vec;
 use hashbrown::HashTable;
 
 use super::ValueRef;
-use super::expiry_hint::{ExpiryHint, ExpiryWindow};
 use super::database::Database;
-use super::min_tree::MinTree;
+use super::expiry_hint::{ExpiryHint, ExpiryWindow};
 use super::key::Key;
 use super::layout::Entry;
+use super::min_tree::MinTree;
 use super::table::SlotTable;
 use crate::slot::{SLOT_COUNT, Slot};
 use crate::work::WorkBudget;
@@ -91,7 +91,11 @@ impl Database {
 
     /// Runs one scan step from `cursor` and advances it. Returns true, and resets the cursor, at
     /// the end of the database.
-    pub(crate) fn scan_expired(&mut self, cursor: &mut ExpiryScanCursor, scan: &mut ExpiryScan<'_>) -> bool {
+    pub(crate) fn scan_expired(
+        &mut self,
+        cursor: &mut ExpiryScanCursor,
+        scan: &mut ExpiryScan<'_>,
+    ) -> bool {
         while let Some(slot) = self.expiry_bounds.next_due(cursor.slot, scan.now_ms) {
             if scan.is_exhausted() {
                 return false;
@@ -183,7 +187,8 @@ impl ExpiryScan<'_> {
             self.work.charge(fields / HINTS_PER_UNIT);
             self.has_more_fields |= fields == self.remaining;
             let key = entry.key();
-            self.remaining = self.remaining.saturating_sub(fields.max(1) + key.len() / KEY_BYTES_PER_RESULT);
+            self.remaining =
+                self.remaining.saturating_sub(fields.max(1) + key.len() / KEY_BYTES_PER_RESULT);
             self.work.charge_bytes(key.len().min(KEY_BYTES_CHARGED_MAX));
             self.found.push(key.to_vec());
         }
@@ -192,5 +197,5 @@ impl ExpiryScan<'_> {
 }
 
 #[cfg(test)]
-#[path = "due_tests.rs"]
+#[path = "active_expire_tests.rs"]
 mod tests;

@@ -6,13 +6,13 @@ use alloc::vec::Vec;
 use core::ops::ControlFlow;
 
 use super::Expiry;
-use super::usage::AccessClock;
 use super::detached::Detached;
-use super::min_tree::MinTree;
 use super::key::{Key, KeyHasher};
 use super::layout::Entry;
+use super::min_tree::MinTree;
 use super::prefetch;
 use super::table::SlotTable;
+use super::usage::AccessClock;
 use super::value::Content;
 use super::write_hooks::WriteHooks;
 use crate::slot::{SLOT_COUNT, Slot};
@@ -58,7 +58,8 @@ impl Database {
     /// staged by a slot import unless stated otherwise.
     pub fn len(&self) -> usize {
         let Some(unserved) = &self.unserved else { return self.keys };
-        self.keys - unserved.staged.iter().map(|slot| self.slot_len_with_staged(slot)).sum::<usize>()
+        self.keys
+            - unserved.staged.iter().map(|slot| self.slot_len_with_staged(slot)).sum::<usize>()
     }
 
     /// Returns the number of keys, including staged ones.
@@ -72,7 +73,11 @@ impl Database {
 
     /// Returns the number of keys with a TTL. It is approximate during a slot migration.
     pub fn expiring_len(&self) -> usize {
-        if self.unserved.is_none() { self.keys_expiring } else { self.keys_expiring.min(self.len()) }
+        if self.unserved.is_none() {
+            self.keys_expiring
+        } else {
+            self.keys_expiring.min(self.len())
+        }
     }
 
     /// Returns the number of keys that are exempt from eviction.
@@ -339,7 +344,9 @@ impl Database {
         each: &mut dyn FnMut(&'a Entry) -> ControlFlow<()>,
     ) -> ControlFlow<()> {
         match self.slots.get(slot.index()) {
-            Some(table) if !self.is_staged(slot) => table.walk(0, hasher, &mut |_, entry| each(entry)),
+            Some(table) if !self.is_staged(slot) => {
+                table.walk(0, hasher, &mut |_, entry| each(entry))
+            }
             _ => ControlFlow::Continue(()),
         }
     }

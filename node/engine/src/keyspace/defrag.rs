@@ -28,7 +28,11 @@ pub struct DefragCursor {
 
 impl Keyspace {
     /// See [`Engine::defragment`](crate::Engine::defragment).
-    pub(crate) fn defragment(&mut self, cursor: &mut DefragCursor, work: &mut WorkBudget) -> Option<usize> {
+    pub(crate) fn defragment(
+        &mut self,
+        cursor: &mut DefragCursor,
+        work: &mut WorkBudget,
+    ) -> Option<usize> {
         let mut moved = 0;
         while !work.is_exhausted() {
             work.charge(1);

@@ -134,7 +134,9 @@ impl Keyspace {
 
     /// Counts the keys in `slots` across all databases.
     pub(crate) fn len_of(&self, slots: &SlotSet) -> u64 {
-        let len = |slot| self.databases.iter().map(|it| it.slot_len_with_staged(slot) as u64).sum::<u64>();
+        let len = |slot| {
+            self.databases.iter().map(|it| it.slot_len_with_staged(slot) as u64).sum::<u64>()
+        };
         slots.iter().map(len).sum()
     }
 

@@ -124,6 +124,9 @@ mod tests {
 
     #[test]
     fn hint_without_expiry_is_never_due() {
-        assert_eq!(ExpiryWindow::between(0, u64::MAX).next_ms(ExpiryHint::at(None)), Some(u64::MAX));
+        assert_eq!(
+            ExpiryWindow::between(0, u64::MAX).next_ms(ExpiryHint::at(None)),
+            Some(u64::MAX)
+        );
     }
 }

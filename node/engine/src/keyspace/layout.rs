@@ -35,11 +35,11 @@ use core::marker::PhantomData;
 use core::ptr::{self, NonNull};
 use core::{fmt, slice};
 
-use super::usage;
-use super::tagged_ptr::TaggedPtr;
 use super::expiry_hint::ExpiryHint;
 use super::header::{Header, INLINE_MAX, Kind, WORD};
 use super::rank::EvictionRank;
+use super::tagged_ptr::TaggedPtr;
+use super::usage;
 use super::value::{Collection, Content, StringRef, StringValue, Value, ValueMut, ValueRef};
 use crate::types::{Hash, List, Set, SortedSet, Stream};
 
@@ -413,7 +413,10 @@ impl Entry {
     #[inline]
     fn write_inline(&mut self, bytes: &[u8]) {
         let header = self.header();
-        assert!(header.kind() == Kind::Inline && bytes.len() <= header.inline_capacity(), "the string must fit inline");
+        assert!(
+            header.kind() == Kind::Inline && bytes.len() <= header.inline_capacity(),
+            "the string must fit inline"
+        );
         // SAFETY: the inline area starts here and is large enough. `bytes` cannot overlap it,
         // because the entry is borrowed exclusively.
         unsafe {
@@ -540,7 +543,9 @@ impl Entry {
     /// Converts the string to a byte representation that can grow to `len`.
     fn reserve_string(&mut self, len: usize) {
         let header = self.header();
-        if header.kind() == Kind::Big || header.kind() == Kind::Inline && header.inline_capacity() >= len {
+        if header.kind() == Kind::Big
+            || header.kind() == Kind::Inline && header.inline_capacity() >= len
+        {
             return;
         }
         let ValueRef::String(string) = self.value() else {
@@ -662,8 +667,7 @@ impl fmt::Debug for Entry {
 }
 
 fn layout_of(header: Header, key_len: usize) -> Layout {
-    Layout::from_size_align(header.size(key_len), WORD)
-        .expect("the entry size fits in isize")
+    Layout::from_size_align(header.size(key_len), WORD).expect("the entry size fits in isize")
 }
 
 #[cfg(test)]

@@ -12,34 +12,34 @@
 //!
 //! The keyspace has no clock. Callers pass in the time when they check for expiration.
 
-pub mod usage;
-mod tagged_ptr;
-mod expiry_hint;
-mod random_key;
+mod active_expire;
 mod database;
 mod defrag;
 mod detached;
-mod sample;
-mod active_expire;
-mod min_tree;
+mod dirty_keys;
+mod expiry_hint;
 mod garbage;
 mod header;
 mod key;
 mod layout;
-mod dirty_keys;
+mod min_tree;
 mod prefetch;
+mod random_key;
 mod rank;
 mod rebuild;
+mod sample;
 mod saving;
 mod scan;
 mod slots;
 mod table;
+mod tagged_ptr;
+pub mod usage;
 mod value;
 mod write_hooks;
 
-pub use database::{PriorState, Database};
+pub(crate) use active_expire::{ExpiryScan, ExpiryScanCursor};
+pub use database::{Database, PriorState};
 pub use defrag::DefragCursor;
-pub(crate) use active_expire::{ExpiryScanCursor, ExpiryScan};
 pub use garbage::Garbage;
 pub use key::{Key, KeyHasher};
 pub use layout::Entry;

@@ -101,7 +101,10 @@ mod tests {
                 *chosen.entry(entry.expect("there are keys").key()).or_insert(0) += 1;
             }
             assert_eq!(chosen.len(), len, "every key is selected at least once");
-            assert!(chosen.values().all(|&count| count < 45), "no key is selected three times as often as expected");
+            assert!(
+                chosen.values().all(|&count| count < 45),
+                "no key is selected three times as often as expected"
+            );
         }
     }
 

@@ -111,7 +111,13 @@ impl ValueBuilder {
     }
 
     /// Adds a member to a sorted set; false if it is there already.
-    pub fn insert_scored(&self, set: &mut SortedSet, compact: bool, member: &[u8], score: f64) -> bool {
+    pub fn insert_scored(
+        &self,
+        set: &mut SortedSet,
+        compact: bool,
+        member: &[u8],
+        score: f64,
+    ) -> bool {
         set.insert(member, score, if compact { &self.compact } else { &self.big }).is_none()
     }
 

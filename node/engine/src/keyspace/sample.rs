@@ -39,7 +39,8 @@ impl Database {
                 seen += 1;
                 continue;
             }
-            if self.slots[at].len() == 0 || Slot::new(at as u16).is_none_or(|it| self.is_staged(it)) {
+            if self.slots[at].len() == 0 || Slot::new(at as u16).is_none_or(|it| self.is_staged(it))
+            {
                 continue;
             }
             let (part, _) = self.slots[at].part_from(below(1 << POSITION_BITS) as u64);

@@ -111,7 +111,8 @@ impl Database {
         assert!(self.saving().is_none(), "one snapshot is taken at a time");
         self.mark = !self.mark;
         self.detached.release_unsaved();
-        self.hooks_or_default().saving = Some(SaveProgress { number, slot: 0, from: 0, pre_images: PreImages::default() });
+        self.hooks_or_default().saving =
+            Some(SaveProgress { number, slot: 0, from: 0, pre_images: PreImages::default() });
     }
 
     /// Returns the database number recorded by the snapshot in progress, if any.

@@ -6,7 +6,7 @@ use super::Keyspace;
 use super::database::Database;
 use crate::error::Result;
 use crate::slot::{SLOT_COUNT, Slot};
-use crate::slots::{MigrationAttempt, UnservedSlots, SlotChange, SlotSet, SlotStates};
+use crate::slots::{MigrationAttempt, SlotChange, SlotSet, SlotStates, UnservedSlots};
 
 impl Database {
     pub(super) fn with_unserved(unserved: Option<&Arc<UnservedSlots>>) -> Database {

@@ -22,9 +22,9 @@ use core::ops::ControlFlow;
 
 use hashbrown::HashTable;
 
-use super::min_tree::MinTree;
 use super::key::KeyHasher;
 use super::layout::Entry;
+use super::min_tree::MinTree;
 
 /// How many bits of a hash make a position.
 pub(super) const POSITION_BITS: u32 = 48;

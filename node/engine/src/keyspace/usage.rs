@@ -54,7 +54,11 @@ impl AccessClock {
     /// Returns the eviction rank of an entry that was just accessed.
     #[inline]
     pub(super) fn rank(self, record: u32) -> EvictionRank {
-        if self.track_frequency { EvictionRank::of_frequency(record as u8) } else { EvictionRank::default() }
+        if self.track_frequency {
+            EvictionRank::of_frequency(record as u8)
+        } else {
+            EvictionRank::default()
+        }
     }
 
     /// Builds the metadata for an explicit idle time or LFU counter. Returns `None` if the one that

@@ -7,9 +7,9 @@
 use alloc::boxed::Box;
 
 use super::database::Database;
+use super::dirty_keys::DirtyKeys;
 use super::key::Key;
 use super::layout::Entry;
-use super::dirty_keys::DirtyKeys;
 use super::saving::SaveProgress;
 use super::value::Content;
 

@@ -41,10 +41,18 @@ enum StreamSwitch {
 
 impl ReplicationBuffer {
     /// Creates an empty buffer that continues `stream`.
-    pub(crate) fn for_stream(stream: Option<&ReplicationStream>, version: u32) -> ReplicationBuffer {
+    pub(crate) fn for_stream(
+        stream: Option<&ReplicationStream>,
+        version: u32,
+    ) -> ReplicationBuffer {
         let selected = stream.and_then(|stream| stream.db);
         let selects_before_multi = version < PLAIN_REPLICATION_COMMANDS;
-        ReplicationBuffer { is_enabled: stream.is_some(), selected, selects_before_multi, ..ReplicationBuffer::default() }
+        ReplicationBuffer {
+            is_enabled: stream.is_some(),
+            selected,
+            selects_before_multi,
+            ..ReplicationBuffer::default()
+        }
     }
 
     /// Returns whether writes must be propagated.
@@ -59,9 +67,15 @@ impl ReplicationBuffer {
     }
 
     /// Updates `stream` at the end of an entry: applies a pending switch, or advances the offset.
-    pub(crate) fn advance(&mut self, stream: &mut Option<ReplicationStream>, (term, seed): (u64, u64)) {
+    pub(crate) fn advance(
+        &mut self,
+        stream: &mut Option<ReplicationStream>,
+        (term, seed): (u64, u64),
+    ) {
         match self.pending_switch.take() {
-            Some(StreamSwitch::Begin(name)) => *stream = Some(ReplicationStream::new(name, term, seed)),
+            Some(StreamSwitch::Begin(name)) => {
+                *stream = Some(ReplicationStream::new(name, term, seed))
+            }
             Some(StreamSwitch::End) => *stream = None,
             None => {
                 if let Some(stream) = stream {
@@ -113,7 +127,11 @@ impl ReplicationBuffer {
     }
 
     /// Queues a command until after the current transaction.
-    pub(crate) fn propagate_deferred<'a>(&mut self, db: u16, args: impl ExactSizeIterator<Item = &'a [u8]>) {
+    pub(crate) fn propagate_deferred<'a>(
+        &mut self,
+        db: u16,
+        args: impl ExactSizeIterator<Item = &'a [u8]>,
+    ) {
         let mut command = Vec::new();
         encode_command(&mut command, args);
         self.deferred.push((db, command));

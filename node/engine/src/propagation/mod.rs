@@ -17,21 +17,21 @@
 //! A Redis replica never expires keys itself. If a command names an expired key, a `DEL` is sent
 //! before it.
 
+mod buffer;
 mod elements;
+mod key_moves;
 mod replication_stream;
 mod strategy;
-mod key_moves;
 mod streams;
-mod buffer;
 mod values;
 
 use alloc::vec::Vec;
 
 use quoris_resp::Writer;
 
+pub use self::buffer::ReplicationBuffer;
 pub use self::replication_stream::{ReplicationStream, ResyncStatus};
 use self::strategy::Strategy;
-pub use self::buffer::ReplicationBuffer;
 use crate::command::{Args, Command, Run};
 use crate::context::WriteCx;
 use crate::error::Result;
@@ -67,7 +67,9 @@ pub(crate) fn run(
     args: Args<'_>,
     reply: &mut Writer<'_>,
 ) -> Result {
-    let Run::Write(handler) = command.run else { unreachable!("only write commands are propagated") };
+    let Run::Write(handler) = command.run else {
+        unreachable!("only write commands are propagated")
+    };
     let strategy = Strategy::of(command, &args);
     if matches!(strategy, Strategy::ScriptEffects) {
         cx.effects.replication.begin_transaction();
@@ -95,7 +97,9 @@ pub(crate) fn run(
     match strategy {
         Strategy::Skip | Strategy::Functions | Strategy::ScriptEffects => {}
         _ if outcome.is_err() => values::propagate_modified(cx, command, &args),
-        Strategy::Verbatim | Strategy::BlindWrite => cx.effects.replication.propagate_verbatim(cx.db, &args),
+        Strategy::Verbatim | Strategy::BlindWrite => {
+            cx.effects.replication.propagate_verbatim(cx.db, &args)
+        }
         Strategy::Deferred => cx.effects.replication.propagate_deferred(cx.db, args.from(0)),
         Strategy::Values => values::propagate_modified(cx, command, &args),
         Strategy::Rewritten(rewrite) => rewrite(cx, &args, reply.written(mark)),
@@ -197,7 +201,12 @@ impl WriteCx<'_> {
     }
 
     /// Propagates the removal of expired fields or members.
-    pub(crate) fn propagate_expired_elements(&mut self, key: &Key<'_>, command: &[u8], elements: &[Vec<u8>]) {
+    pub(crate) fn propagate_expired_elements(
+        &mut self,
+        key: &Key<'_>,
+        command: &[u8],
+        elements: &[Vec<u8>],
+    ) {
         let words: Vec<&[u8]> =
             [command, key.bytes].into_iter().chain(elements.iter().map(Vec::as_slice)).collect();
         self.propagate(&words);

@@ -162,7 +162,7 @@ fn nonce(seed: u64) -> u64 {
 
 #[cfg(test)]
 mod tests {
-    use super::ResyncStatus::{Ahead, Resumable, Diverged};
+    use super::ResyncStatus::{Ahead, Diverged, Resumable};
     use super::*;
 
     fn feed() -> ReplicationStream {
@@ -176,7 +176,9 @@ mod tests {
         let mut stream = feed();
         let id = stream.id(ORIGIN + 10);
         assert_eq!(id.len(), 40);
-        let check = |stream: &ReplicationStream, offset| stream.resync_status(id.as_bytes(), ORIGIN + offset);
+        let check = |stream: &ReplicationStream, offset| {
+            stream.resync_status(id.as_bytes(), ORIGIN + offset)
+        };
         let same = Resumable(id.clone());
         let expected = [Diverged, same.clone(), same, Ahead];
         assert_eq!([9, 10, 100, 101].map(|at| check(&stream, at)), expected);
@@ -199,8 +201,10 @@ mod tests {
     #[test]
     fn foreign_ids_need_full_resync() {
         let stream = feed();
-        let (other, again) =
-            (ReplicationStream::new("ba9876543210".into(), 3, 77), ReplicationStream::new("0123456789ab".into(), 3, 78));
+        let (other, again) = (
+            ReplicationStream::new("ba9876543210".into(), 3, 77),
+            ReplicationStream::new("0123456789ab".into(), 3, 78),
+        );
         for id in
             [other.id(0), again.id(0), "?".into(), "é".repeat(20), "0".repeat(40), "0".repeat(39)]
         {

@@ -90,7 +90,9 @@ fn of_stream(name: &str) -> Strategy {
         "xdelex" | "xackdel" => Strategy::Rewritten(streams::removed),
         // Subcommands of XGROUP.
         "create" | "setid" => Strategy::Rewritten(streams::xgroup_position),
-        "createconsumer" | "delconsumer" | "destroy" | "xack" | "xdel" | "xsetid" => Strategy::Verbatim,
+        "createconsumer" | "delconsumer" | "destroy" | "xack" | "xdel" | "xsetid" => {
+            Strategy::Verbatim
+        }
         // Added in Redis 8.6 and 8.8.
         "xcfgset" | "xidmprecord" | "xnack" => Strategy::Deferred,
         _ => Strategy::Values,

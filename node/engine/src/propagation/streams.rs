@@ -65,7 +65,9 @@ pub(super) fn xadd(cx: &mut WriteCx<'_>, args: &Args<'_>, reply: &[u8]) {
     words.extend(args.from(at + 1));
     cx.propagate(&words);
     propagate_trimmed(cx, &key, &trimmed, leaves_gaps);
-    if let Some((producer, name)) = producer_at.and_then(|it| producer_of(args, it, args.from(at + 1))) {
+    if let Some((producer, name)) =
+        producer_at.and_then(|it| producer_of(args, it, args.from(at + 1)))
+    {
         let words = [&b"XIDMPRECORD"[..], key.bytes, producer, &name, id];
         cx.effects.replication.propagate_deferred(cx.db, words.into_iter());
     }

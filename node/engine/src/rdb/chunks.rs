@@ -21,7 +21,7 @@ use super::load::require_non_empty;
 use super::output::Output;
 use super::stream::StreamChunkCursor;
 use super::{RdbError, hash, kind, list, set, sorted_set, stream, timed_set, type_of};
-use crate::keyspace::{Entry, ValueBuilder, StringRef, StringValue, Value, ValueRef};
+use crate::keyspace::{Entry, StringRef, StringValue, Value, ValueBuilder, ValueRef};
 use crate::types::{Encoding, Hash, List, Set, SortedSet, Stream};
 
 /// A chunk ends after this many elements or bytes, but has at least one element.

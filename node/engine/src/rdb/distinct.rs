@@ -69,7 +69,9 @@ fn fingerprint_of(element: Element<'_>) -> u64 {
         Element::Bytes(bytes) => {
             let last = match bytes.last_chunk::<8>() {
                 Some(last) => u64::from_le_bytes(*last),
-                None => bytes.iter().fold(0, |fingerprint, byte| fingerprint << 8 | u64::from(*byte)),
+                None => {
+                    bytes.iter().fold(0, |fingerprint, byte| fingerprint << 8 | u64::from(*byte))
+                }
             };
             last.rotate_left(8) ^ (bytes.len() as u64) << 32
         }

@@ -5,7 +5,7 @@ use core::ops::Range;
 use super::distinct::DuplicateFilter;
 use super::input::Input;
 use super::listpack::{self, Listpack};
-use super::load::{UNSORTED_LEN_MAX, require_non_empty, require_unique, groups};
+use super::load::{UNSORTED_LEN_MAX, groups, require_non_empty, require_unique};
 use super::output::{Dialect, Output};
 use super::{RdbError, kind, ziplist, zipmap};
 use crate::keyspace::ValueBuilder;
@@ -41,7 +41,8 @@ pub(super) fn save(hash: &Hash, out: &mut Output<'_>) {
     let timed = writes_ttls(hash, out);
     if hash.is_compact() {
         if hash.is_timed() && !timed {
-            hash.records().for_each(|record| out.record_omitted_ttl(record.field, record.deadline_ms));
+            hash.records()
+                .for_each(|record| out.record_omitted_ttl(record.field, record.deadline_ms));
         }
         return out.string_with(|bytes| {
             let mut listpack = Listpack::begin(bytes);
@@ -85,7 +86,11 @@ pub(super) fn save_records(hash: &Hash, indexes: Range<usize>, out: &mut Output<
 ///
 /// # Errors
 /// Fails if the input is truncated or is not a valid, non-empty hash.
-pub(super) fn load(kind: u8, input: &mut Input<'_>, builder: &ValueBuilder) -> Result<Hash, RdbError> {
+pub(super) fn load(
+    kind: u8,
+    input: &mut Input<'_>,
+    builder: &ValueBuilder,
+) -> Result<Hash, RdbError> {
     let hash = match kind {
         kind::HASH_LISTPACK => {
             let bytes = input.string()?;

@@ -26,7 +26,9 @@ pub(crate) fn is_big(value: ValueRef<'_>) -> bool {
     match value {
         ValueRef::String(StringRef::Integer(_)) => false,
         ValueRef::String(StringRef::Bytes(bytes)) => bytes.len() > STRING_BYTES,
-        ValueRef::List(list) => list.allocation_count() > ALLOCATIONS_MAX || list.byte_len() > STRING_BYTES,
+        ValueRef::List(list) => {
+            list.allocation_count() > ALLOCATIONS_MAX || list.byte_len() > STRING_BYTES
+        }
         ValueRef::Set(set) => set.allocation_count() > ALLOCATIONS_MAX,
         ValueRef::SortedSet(set) => set.allocation_count() > 10 * ALLOCATIONS_MAX,
         ValueRef::Hash(hash) => hash.allocation_count() > ALLOCATIONS_MAX,
@@ -202,7 +204,7 @@ mod tests {
     use alloc::format;
 
     use super::*;
-    use crate::keyspace::{Content, KeyHasher, ValueBuilder, Value};
+    use crate::keyspace::{Content, KeyHasher, Value, ValueBuilder};
     use crate::rdb::save_value;
     use crate::settings::Settings;
     use crate::types::stream::StreamLimits;

@@ -2,7 +2,7 @@
 
 use alloc::vec::Vec;
 
-use super::input::{LengthForm, Input, Text};
+use super::input::{Input, LengthForm, Text};
 use super::listpack::{self, Listpack, push_packed};
 use super::load::require_non_empty;
 use super::output::{Output, save_length_widest};
@@ -49,7 +49,12 @@ enum NodeItem<'a> {
 
 /// Splits a quicklist into nodes, starting at the node boundary `from` and stopping after about
 /// `bytes`. Returns the index of the next element.
-fn split_nodes(list: &List, from: usize, bytes: usize, each: &mut dyn FnMut(NodeItem<'_>)) -> usize {
+fn split_nodes(
+    list: &List,
+    from: usize,
+    bytes: usize,
+    each: &mut dyn FnMut(NodeItem<'_>),
+) -> usize {
     let (mut next, mut passed, mut open) = (from, 0, 0);
     for (packed, _) in list.packed(from) {
         let (mut start, mut at, mut count) = (0, 0, 0);
@@ -128,7 +133,8 @@ pub(super) fn save_nodes(list: &List, from: usize, bytes: usize, out: &mut Outpu
         }
         NodeItem::Long(packed) => {
             // A string of this size has a five-byte header: one tag byte and the length.
-            let head = packed.split_first_chunk::<5>().expect("a long element has a five-byte header");
+            let head =
+                packed.split_first_chunk::<5>().expect("a long element has a five-byte header");
             let ([_, len @ ..], text) = head;
             out.length(node::PLAIN);
             out.plain(&text[..u32::from_le_bytes(*len) as usize]);
@@ -140,11 +146,16 @@ pub(super) fn save_nodes(list: &List, from: usize, bytes: usize, out: &mut Outpu
 ///
 /// # Errors
 /// Fails if the input is truncated or is not a valid, non-empty list.
-pub(super) fn load(kind: u8, input: &mut Input<'_>, builder: &ValueBuilder) -> Result<List, RdbError> {
+pub(super) fn load(
+    kind: u8,
+    input: &mut Input<'_>,
+    builder: &ValueBuilder,
+) -> Result<List, RdbError> {
     if kind == kind::LIST {
         return load_nodes(input, builder);
     }
-    let mut list = ListBuilder { list: builder.list(Encoding::Listpack), packed: Vec::new(), count: 0 };
+    let mut list =
+        ListBuilder { list: builder.list(Encoding::Listpack), packed: Vec::new(), count: 0 };
     if kind == kind::LIST_ELEMENTS {
         for _ in 0..input.count()? {
             list.push(input.text()?.element());

@@ -2,10 +2,10 @@
 
 use alloc::boxed::Box;
 
-use super::input::{LengthForm, Input, Text};
+use super::input::{Input, LengthForm, Text};
 use super::module::ModuleName;
 use super::{Loaded, RdbError, hash, kind, list, set, sorted_set, stream, timed_set};
-use crate::keyspace::{Content, Entry, ValueBuilder, StringRef, StringValue, Value};
+use crate::keyspace::{Content, Entry, StringRef, StringValue, Value, ValueBuilder};
 use crate::types::Element;
 
 /// Reads a value with type byte `kind`.

@@ -83,7 +83,9 @@ pub(crate) struct Compressor {
 
 impl Default for Compressor {
     fn default() -> Self {
-        let positions = alloc::vec![0; 1 << TABLE_BITS].try_into().expect("the vector has the length of the array");
+        let positions = alloc::vec![0; 1 << TABLE_BITS]
+            .try_into()
+            .expect("the vector has the length of the array");
         Compressor { positions, base: 1, packed: Vec::new() }
     }
 }
@@ -103,8 +105,8 @@ impl Compressor {
         let (mut at, mut written, mut misses) = (0, 0, 0);
         while let Some(four) = text.get(at..).and_then(<[u8]>::first_chunk::<4>) {
             let three = u32::from_le_bytes(*four) << 8;
-            let position =
-                &mut self.positions[(three.wrapping_mul(0x9e37_79b1) >> (32 - TABLE_BITS)) as usize];
+            let position = &mut self.positions
+                [(three.wrapping_mul(0x9e37_79b1) >> (32 - TABLE_BITS)) as usize];
             let before = core::mem::replace(position, base + at as u32).checked_sub(base);
             let found = before.map(|before| before as usize).filter(|before| {
                 at - before <= DISTANCE_MAX && text[*before..*before + 3] == four[..3]

@@ -39,11 +39,14 @@
 //!
 //! Source: <https://github.com/redis/redis/blob/7.2/src/rdb.h>.
 
+mod chunks;
 mod crc64;
 mod distinct;
 mod downgrade;
 mod format;
 mod hash;
+#[allow(dead_code, reason = "reserved for the RDB file writer")]
+mod incremental;
 mod input;
 mod list;
 mod listpack;
@@ -51,9 +54,6 @@ mod load;
 mod lzf;
 mod module;
 mod output;
-mod chunks;
-#[allow(dead_code, reason = "reserved for the RDB file writer")]
-mod incremental;
 #[allow(dead_code, reason = "reserved for the RDB file reader")]
 mod record;
 mod save;
@@ -67,20 +67,20 @@ mod zipmap;
 #[cfg(test)]
 mod tests;
 
+pub(crate) use chunks::{
+    ChunkWriter, chunk_type, load_first_chunk, load_next_chunk, load_string_chunk, needs_chunks,
+};
 pub(crate) use crc64::crc64;
 pub use downgrade::{Downgraded, downgrade};
 pub(crate) use format::Format;
+pub(crate) use incremental::{IncrementalWriter, is_big};
 pub(crate) use input::Input;
 pub(crate) use load::{load_entry, load_value};
 pub(crate) use lzf::Compressor;
 pub use module::ModuleName;
 pub(crate) use output::{Dialect, SaveOptions, save_length, save_string};
-pub(crate) use chunks::{
-    ChunkWriter, needs_chunks, load_string_chunk, load_first_chunk, load_next_chunk, chunk_type,
-};
-pub(crate) use incremental::{IncrementalWriter, is_big};
 pub(crate) use record::{
-    AUXILIARY, DATABASE, END, EXPIRY_MS, FREQUENCY, EntryMetadata, IDLE, NO_EVICT, Record, SIZES,
+    AUXILIARY, DATABASE, END, EXPIRY_MS, EntryMetadata, FREQUENCY, IDLE, NO_EVICT, Record, SIZES,
 };
 pub(crate) use save::{save_value, save_value_with, type_in, type_of};
 

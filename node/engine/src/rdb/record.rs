@@ -98,14 +98,14 @@ impl<'a> Record<'a> {
             alone = false;
         }
         Ok(match opcode {
-            ..NO_EVICT => {
-                Record::Entry { head, kind: format.kind(opcode)?, key: input.string()? }
-            }
+            ..NO_EVICT => Record::Entry { head, kind: format.kind(opcode)?, key: input.string()? },
             _ if !alone => return Err(RdbError::Corrupt("order of records")),
             AUXILIARY => Record::Auxiliary { name: input.string()?, value: input.string()? },
             FUNCTION => Record::Function(input.string()?),
             FUNCTION_PRE_GA => {
-                return Err(RdbError::Unsupported("a function in the pre-release format of Redis 7.0"));
+                return Err(RdbError::Unsupported(
+                    "a function in the pre-release format of Redis 7.0",
+                ));
             }
             MODULE_DATA => {
                 let module = ModuleName::of(input.length()?);

@@ -1,7 +1,7 @@
 //! RDB encoding of sets.
 
 use super::distinct::DuplicateFilter;
-use super::input::{LengthForm, Input};
+use super::input::{Input, LengthForm};
 use super::load::{require_non_empty, require_unique};
 use super::output::{Output, save_length_wide, save_length_widest};
 use super::{RdbError, kind, listpack};
@@ -46,7 +46,11 @@ pub(super) fn save_len(set: &Set, out: &mut Output<'_>) {
 ///
 /// # Errors
 /// Fails if the input is truncated or is not a valid, non-empty set.
-pub(super) fn load(kind: u8, input: &mut Input<'_>, builder: &ValueBuilder) -> Result<Set, RdbError> {
+pub(super) fn load(
+    kind: u8,
+    input: &mut Input<'_>,
+    builder: &ValueBuilder,
+) -> Result<Set, RdbError> {
     let set = match kind {
         kind::SET => load_members(input, builder)?,
         kind::SET_INTEGERS => load_integers(&input.string()?, builder)?,

@@ -3,7 +3,7 @@
 use super::distinct::DuplicateFilter;
 use super::input::Input;
 use super::listpack::{self, Listpack};
-use super::load::{UNSORTED_LEN_MAX, require_non_empty, require_unique, groups};
+use super::load::{UNSORTED_LEN_MAX, groups, require_non_empty, require_unique};
 use super::output::Output;
 use super::{RdbError, kind, ziplist};
 use crate::keyspace::ValueBuilder;
@@ -126,7 +126,11 @@ fn parse_score(text: &[u8]) -> Result<f64, RdbError> {
     score.filter(|score| !score.is_nan()).ok_or(BAD_SCORE)
 }
 
-fn load_big(kind: u8, input: &mut Input<'_>, builder: &ValueBuilder) -> Result<SortedSet, RdbError> {
+fn load_big(
+    kind: u8,
+    input: &mut Input<'_>,
+    builder: &ValueBuilder,
+) -> Result<SortedSet, RdbError> {
     let (mut set, count) = (SortedSet::default(), input.count()?);
     load_members(kind, count, &mut set, input, builder)?;
     Ok(set)

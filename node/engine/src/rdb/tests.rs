@@ -28,7 +28,8 @@ fn round_trip(entry: &Entry) -> Entry {
     back.set_raw(loaded.raw);
     assert_eq!(dump(&back), payload);
     let mut compressed = Vec::new();
-    let style = SaveOptions { compressor: Some(&mut Compressor::default()), ..SaveOptions::default() };
+    let style =
+        SaveOptions { compressor: Some(&mut Compressor::default()), ..SaveOptions::default() };
     save_value_with(entry, style, &mut compressed);
     let mut input = Input::new(&compressed);
     let kind = type_of(entry);

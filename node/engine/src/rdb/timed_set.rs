@@ -4,7 +4,7 @@ use core::ops::Range;
 
 use super::hash::{BAD_EXPIRY, parse_expiry};
 use super::input::Input;
-use super::load::{require_non_empty, require_unique, groups};
+use super::load::{groups, require_non_empty, require_unique};
 use super::output::Output;
 use super::{RdbError, kind, listpack};
 use crate::keyspace::ValueBuilder;
@@ -35,7 +35,11 @@ pub(super) fn save_members(set: &Set, indexes: Range<usize>, out: &mut Output<'_
 ///
 /// # Errors
 /// Fails if the input is truncated or is not a valid, non-empty set.
-pub(super) fn load(kind: u8, input: &mut Input<'_>, builder: &ValueBuilder) -> Result<Set, RdbError> {
+pub(super) fn load(
+    kind: u8,
+    input: &mut Input<'_>,
+    builder: &ValueBuilder,
+) -> Result<Set, RdbError> {
     let is_packed = kind == kind::SET_LISTPACK_TTL;
     let encoding = if is_packed { Encoding::Listpack } else { Encoding::Hashtable };
     let mut set = builder.set(encoding);

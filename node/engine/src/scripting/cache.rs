@@ -93,7 +93,9 @@ impl ScriptCache {
         self.restore(script, self.uses);
         if self.evaluated > EVALUATED_MAX {
             let evaluated = self.scripts.values().enumerate().filter(|(_, cached)| cached.used > 0);
-            let (oldest, _) = evaluated.min_by_key(|(_, cached)| cached.used).expect("the cache is over its limit");
+            let (oldest, _) = evaluated
+                .min_by_key(|(_, cached)| cached.used)
+                .expect("the cache is over its limit");
             self.scripts.shift_remove_index(oldest);
             self.evaluated -= 1;
         }
@@ -118,7 +120,7 @@ mod tests {
     use alloc::format;
     use alloc::rc::Rc;
 
-    use super::{ScriptCache, EVALUATED_MAX};
+    use super::{EVALUATED_MAX, ScriptCache};
     use crate::scripting::Script;
 
     fn script(number: usize) -> Rc<Script> {
@@ -140,6 +142,10 @@ mod tests {
         }
         cache.load(script(3));
         cache.insert_evaluated(script(1001));
-        assert_eq!(cache.iter().len(), EVALUATED_MAX + 2, "a loaded script does not count toward the limit");
+        assert_eq!(
+            cache.iter().len(),
+            EVALUATED_MAX + 2,
+            "a loaded script does not count toward the limit"
+        );
     }
 }

@@ -9,8 +9,10 @@ use quoris_resp::{Protocol, Writer};
 
 use super::emulated::{self, EmulatedCommand};
 use super::rules::rejections::NOT_ALLOWED;
-use super::rules::{self, NODE_LOCAL_COMMAND, FOLLOWER, NO_WRITES, SlotRestriction};
-use super::{ScriptHooks, Caller, ScriptContext, Parameters, ReadOnlyReason, ScriptFlags, Scripting};
+use super::rules::{self, FOLLOWER, NO_WRITES, NODE_LOCAL_COMMAND, SlotRestriction};
+use super::{
+    Caller, Parameters, ReadOnlyReason, ScriptContext, ScriptFlags, ScriptHooks, Scripting,
+};
 use crate::command::{Args, Command, CommandTable, Run};
 use crate::context::{LookupStats, ReadCx, WriteCx};
 use crate::effects::Effect;
@@ -187,7 +189,9 @@ impl<W: Backend> Dispatcher<W> {
         if let Some(emulated) = EmulatedCommand::find(args)? {
             self.check_permissions(args)?;
             return match self.backend.write_rejection() {
-                Some(rejection) if matches!(emulated, EmulatedCommand::Publish { .. }) => Err(rejection),
+                Some(rejection) if matches!(emulated, EmulatedCommand::Publish { .. }) => {
+                    Err(rejection)
+                }
                 _ => Ok(CallTarget::Emulated(emulated)),
             };
         }
@@ -262,7 +266,12 @@ impl<W: Backend> Dispatcher<W> {
         }
     }
 
-    fn run_emulated(&mut self, emulated: EmulatedCommand, args: &Args<'_>, reply: &mut Writer<'_>) -> Result {
+    fn run_emulated(
+        &mut self,
+        emulated: EmulatedCommand,
+        args: &Args<'_>,
+        reply: &mut Writer<'_>,
+    ) -> Result {
         match emulated {
             EmulatedCommand::Echo | EmulatedCommand::Ping => emulated::echo(args, reply),
             EmulatedCommand::Time => emulated::time(self.backend.view().now_ms, reply),
@@ -383,7 +392,8 @@ impl Backend for WriteBackend<'_, '_> {
 
     fn track_read(&mut self, command: &'static Command, args: &Args<'_>) {
         if self.cx.interests.script_reads {
-            let keys = rules::key_indexes(command, args).into_iter().map(|word| args[word].to_vec());
+            let keys =
+                rules::key_indexes(command, args).into_iter().map(|word| args[word].to_vec());
             self.cx.effects.script_reads.extend(keys);
         }
     }
@@ -488,7 +498,12 @@ pub(crate) struct ReadScriptState {
 
 impl ReadScriptState {
     /// Resets the state for a new script. Keys are recorded only if `is_wanted`.
-    pub(crate) fn begin(&self, is_wanted: bool, reason: ReadOnlyReason, caller: Option<Rc<Caller>>) {
+    pub(crate) fn begin(
+        &self,
+        is_wanted: bool,
+        reason: ReadOnlyReason,
+        caller: Option<Rc<Caller>>,
+    ) {
         self.tracks_keys.set(is_wanted);
         self.reason.set(reason);
         *self.caller.borrow_mut() = caller;

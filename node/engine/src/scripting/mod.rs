@@ -14,16 +14,16 @@
 //! EVAL_RO  read      ──► ReadCx  ──► ScriptHost::run ──► ScriptContext::call ──► read handlers
 //! ```
 
-mod hooks;
 mod cache;
 mod caller;
 mod calls;
-mod stats;
 mod emulated;
+mod hooks;
 mod persist;
 mod rules;
 mod sha;
 mod shebang;
+mod stats;
 
 use alloc::boxed::Box;
 use alloc::rc::Rc;
@@ -33,16 +33,16 @@ use core::cell::{OnceCell, RefCell};
 
 use quoris_resp::{Protocol, Writer};
 
-pub use hooks::{ScriptHooks, ReadOnlyReason};
 pub(crate) use cache::ScriptCache;
 pub(crate) use caller::CallerState;
 pub use caller::{Caller, DENIED};
 pub(crate) use calls::{ReadDispatcher, ReadScriptState, WriteDispatcher};
-pub use stats::ScriptingStats;
+pub use hooks::{ReadOnlyReason, ScriptHooks};
 pub(crate) use rules::FOLLOWER;
 pub use rules::rejections;
 pub use sha::Sha;
 pub use shebang::ScriptFlags;
+pub use stats::ScriptingStats;
 
 use crate::acl::CommandCatalog;
 use crate::command::Args;
@@ -82,7 +82,13 @@ impl Script {
     /// Returns Redis's error for an invalid shebang line.
     pub fn new(source: &[u8]) -> Result<Script> {
         let (flags, begin) = shebang::parse(source)?;
-        Ok(Script { sha: Sha::of(source), source: source.into(), begin, flags, kind: ScriptKind::Eval })
+        Ok(Script {
+            sha: Sha::of(source),
+            source: source.into(),
+            begin,
+            flags,
+            kind: ScriptKind::Eval,
+        })
     }
 
     /// Returns the name used in error messages: the function name or the SHA-1.
@@ -310,9 +316,9 @@ impl Scripting {
     pub(crate) fn declares_no_writes(&self, command: &str, target: &[u8]) -> bool {
         let flags = match command {
             "eval" => shebang::parse(target).ok().map(|(flags, _)| flags),
-            "evalsha" if self.may_have_read_only() => {
-                Sha::parse(target).and_then(|sha| self.find_for_read(&sha)).map(|script| script.flags)
-            }
+            "evalsha" if self.may_have_read_only() => Sha::parse(target)
+                .and_then(|sha| self.find_for_read(&sha))
+                .map(|script| script.flags),
             "fcall" => self.functions.find(target).map(|function| function.flags),
             _ => None,
         };

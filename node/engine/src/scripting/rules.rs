@@ -109,7 +109,8 @@ pub(super) fn find(
     {
         return Err(NOT_ALLOWED);
     }
-    let reads_access_metadata = container == "object" && matches!(command.spec.name, "idletime" | "freq");
+    let reads_access_metadata =
+        container == "object" && matches!(command.spec.name, "idletime" | "freq");
     Ok((!is_entry || !reads_access_metadata).then_some(command))
 }
 

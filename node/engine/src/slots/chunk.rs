@@ -21,8 +21,8 @@ use alloc::vec::Vec;
 use crate::keyspace::Entry;
 use crate::keyspace::usage::{self, AccessClock};
 use crate::rdb::{
-    DATABASE, EXPIRY_MS, FREQUENCY, IDLE, NO_EVICT, ChunkWriter, save_length, save_string,
-    chunk_type,
+    ChunkWriter, DATABASE, EXPIRY_MS, FREQUENCY, IDLE, NO_EVICT, chunk_type, save_length,
+    save_string,
 };
 use crate::snapshot::save_entry;
 
@@ -78,7 +78,12 @@ impl<'p> ChunkBuilder<'p> {
 
     /// Appends the next part of a large value. Returns its element count and whether it was the
     /// last.
-    pub(super) fn push_part(&mut self, db: u16, entry: &Entry, parts: &mut ChunkWriter) -> (usize, bool) {
+    pub(super) fn push_part(
+        &mut self,
+        db: u16,
+        entry: &Entry,
+        parts: &mut ChunkWriter,
+    ) -> (usize, bool) {
         self.select(db);
         if parts.is_first() {
             self.bytes.push(FIRST_PART);

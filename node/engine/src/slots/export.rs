@@ -147,7 +147,12 @@ impl Export {
         }
     }
 
-    fn step(&mut self, keyspace: &mut Keyspace, chunk: &mut ChunkBuilder<'_>, work: &mut WorkBudget) {
+    fn step(
+        &mut self,
+        keyspace: &mut Keyspace,
+        chunk: &mut ChunkBuilder<'_>,
+        work: &mut WorkBudget,
+    ) {
         if self.flush_epoch != keyspace.flush_epoch() {
             self.restart(keyspace, chunk);
         }
@@ -178,7 +183,12 @@ impl Export {
     }
 
     /// Advances the initial pass within one slot. Large values are queued.
-    fn walk(&mut self, keyspace: &mut Keyspace, chunk: &mut ChunkBuilder<'_>, work: &mut WorkBudget) {
+    fn walk(
+        &mut self,
+        keyspace: &mut Keyspace,
+        chunk: &mut ChunkBuilder<'_>,
+        work: &mut WorkBudget,
+    ) {
         let ExportCursor { db, slot, from } = self.cursor;
         let (database, hasher) = keyspace.database_and_hasher(db);
         if database.len_with_staged() == 0 {

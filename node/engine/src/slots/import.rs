@@ -2,21 +2,23 @@
 
 use alloc::format;
 
-use super::chunk::{FIRST_PART, RESET, NEXT_PART, DELETE, VERSION};
+use super::chunk::{DELETE, FIRST_PART, NEXT_PART, RESET, VERSION};
 use super::{MigrationAttempt, SlotState};
 use crate::error::{CommandError, Result};
 use crate::keyspace::usage::AccessClock;
-use crate::keyspace::{Content, Entry, Key, Keyspace, ValueBuilder, StringRef, ValueRef};
+use crate::keyspace::{Content, Entry, Key, Keyspace, StringRef, ValueBuilder, ValueRef};
 use crate::rdb::{
-    Format, EntryMetadata, Input, RdbError, Record, kind, load_string_chunk, load_entry, load_first_chunk,
-    load_next_chunk,
+    EntryMetadata, Format, Input, RdbError, Record, kind, load_entry, load_first_chunk,
+    load_next_chunk, load_string_chunk,
 };
 use crate::settings::Settings;
 
-const OTHER_VERSION: CommandError =
-    CommandError::fixed("ERR unsupported migration chunk version: upgrade both shards to the same release");
+const OTHER_VERSION: CommandError = CommandError::fixed(
+    "ERR unsupported migration chunk version: upgrade both shards to the same release",
+);
 const NOT_STAGED: CommandError = CommandError::fixed("ERR no slot is staged for this attempt");
-const BAD_ORDER: CommandError = CommandError::fixed("ERR malformed migration chunk: order of records");
+const BAD_ORDER: CommandError =
+    CommandError::fixed("ERR malformed migration chunk: order of records");
 const NO_DATABASE: CommandError =
     CommandError::fixed("ERR 'databases' is larger on the source shard");
 

@@ -29,9 +29,9 @@
 //!
 //! [`Engine::export`]: crate::Engine::export
 
+pub mod chunk;
 mod export;
 mod import;
-pub mod chunk;
 mod set;
 mod states;
 

@@ -174,7 +174,9 @@ impl SlotStates {
     }
 
     fn record(&self, slot: Slot) -> SlotRecord {
-        self.indexes.get(slot.index()).map_or_else(SlotRecord::default, |at| self.records[*at as usize])
+        self.indexes
+            .get(slot.index())
+            .map_or_else(SlotRecord::default, |at| self.records[*at as usize])
     }
 
     /// Returns whether commands may access a slot.
@@ -284,7 +286,8 @@ impl SlotStates {
             let mut words = line.split(' ');
             let name = words.next()?;
             let state = SlotState::ALL.into_iter().find(|state| state.name() == name)?;
-            let attempt = MigrationAttempt::parse(words.next()?.as_bytes(), words.next()?.as_bytes())?;
+            let attempt =
+                MigrationAttempt::parse(words.next()?.as_bytes(), words.next()?.as_bytes())?;
             let mut slots = SlotSet::default();
             words.try_for_each(|word| slots.add_range(word))?;
             let record = SlotRecord { state, attempt: Some(attempt) };

@@ -62,12 +62,13 @@ impl Checker {
         let mut rest = bytes;
         while !rest.is_empty() {
             let mut input = Input::new(rest);
-            let is_state = Record::read(Format::NATIVE, &mut input).and_then(|record| match record {
-                Record::Entry { kind, .. } => {
-                    load_value(kind, &mut input, &self.builder).map(|_| false)
-                }
-                other => Ok(matches!(other, Record::Auxiliary { .. })),
-            });
+            let is_state =
+                Record::read(Format::NATIVE, &mut input).and_then(|record| match record {
+                    Record::Entry { kind, .. } => {
+                        load_value(kind, &mut input, &self.builder).map(|_| false)
+                    }
+                    other => Ok(matches!(other, Record::Auxiliary { .. })),
+                });
             let (record, tail) = rest.split_at(rest.len() - input.len());
             match is_state {
                 Ok(true) => self.state.push(record)?,

@@ -4,12 +4,15 @@ use alloc::borrow::Cow;
 use alloc::string::String;
 use alloc::vec::Vec;
 
-use super::{CHARGED, REPLICATION_STREAM, HASH_SEED, LAST_NOW, LAST_SEED, LAST_VERSION, SETTING, SLOTS, Skipped};
+use super::{
+    CHARGED, HASH_SEED, LAST_NOW, LAST_SEED, LAST_VERSION, REPLICATION_STREAM, SETTING, SLOTS,
+    Skipped,
+};
 use crate::engine::{Engine, Seeds, Stamp};
 use crate::keyspace::usage::AccessClock;
 use crate::keyspace::{KeyHasher, Keyspace, ValueBuilder};
 use crate::propagation::ReplicationStream;
-use crate::rdb::{Format, EntryMetadata, Input, RdbError, Record, crc64, load_entry};
+use crate::rdb::{EntryMetadata, Format, Input, RdbError, Record, crc64, load_entry};
 use crate::scripting::Scripting;
 use crate::settings::Settings;
 use crate::slots::SlotStates;
@@ -311,7 +314,8 @@ impl Metadata {
             }
             REPLICATION_STREAM => {
                 let text = core::str::from_utf8(&value).ok();
-                self.replication_stream = Some(text.and_then(ReplicationStream::from_text).ok_or(BAD)?);
+                self.replication_stream =
+                    Some(text.and_then(ReplicationStream::from_text).ok_or(BAD)?);
             }
             SLOTS => {
                 let text = core::str::from_utf8(&value).ok();

@@ -6,7 +6,7 @@ use quoris_resp::encode_command;
 
 use super::{SLOTS, Skipped};
 use crate::keyspace::{KeyHasher, ValueBuilder};
-use crate::rdb::{Format, Input, RdbError, Record, crc64, load_value, append_footer};
+use crate::rdb::{Format, Input, RdbError, Record, append_footer, crc64, load_value};
 use crate::slot::Slot;
 use crate::slots::{SlotSet, SlotState, SlotStates};
 
@@ -129,7 +129,11 @@ impl RdbToCommands {
     }
 
     /// Converts one record and returns whether it produced a command.
-    fn convert_record(&mut self, input: &mut Input<'_>, requests: &mut Vec<u8>) -> Result<bool, RdbError> {
+    fn convert_record(
+        &mut self,
+        input: &mut Input<'_>,
+        requests: &mut Vec<u8>,
+    ) -> Result<bool, RdbError> {
         let Some(format) = self.format else {
             self.format = Some(Format::read(input)?);
             return Ok(false);

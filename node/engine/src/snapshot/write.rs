@@ -4,14 +4,17 @@ use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 use core::ops::ControlFlow;
 
-use super::{CHARGED, REPLICATION_STREAM, HASH_SEED, LAST_NOW, LAST_SEED, LAST_VERSION, SETTING, SLOTS};
+use super::{
+    CHARGED, HASH_SEED, LAST_NOW, LAST_SEED, LAST_VERSION, REPLICATION_STREAM, SETTING, SLOTS,
+};
 use crate::digest::DigestAccumulator;
 use crate::engine::{Engine, Stamp};
 use crate::keyspace::{Database, Entry, Keyspace};
 use crate::propagation::ReplicationBuffer;
 use crate::rdb::{
-    AUXILIARY, Compressor, DATABASE, Dialect, END, EXPIRY_MS, Format, NO_EVICT, IncrementalWriter, SIZES,
-    SaveOptions, crc64, is_big, save_length, save_string, save_value, save_value_with, type_in,
+    AUXILIARY, Compressor, DATABASE, Dialect, END, EXPIRY_MS, Format, IncrementalWriter, NO_EVICT,
+    SIZES, SaveOptions, crc64, is_big, save_length, save_string, save_value, save_value_with,
+    type_in,
 };
 use crate::slot::{SLOT_COUNT, Slot};
 use crate::slots::{SlotSet, SlotState};
@@ -94,7 +97,12 @@ impl Engine {
         self.begin_saving(Vec::new(), compress, Some(full_resync));
     }
 
-    fn begin_saving(&mut self, mut state: Vec<u8>, compress: bool, full_resync: Option<FullResync>) {
+    fn begin_saving(
+        &mut self,
+        mut state: Vec<u8>,
+        compress: bool,
+        full_resync: Option<FullResync>,
+    ) {
         self.scripting.functions.save(&mut state);
         for db in 0..self.keyspace.database_count() {
             let database = self.keyspace.database(db);
@@ -114,7 +122,10 @@ impl Engine {
         let databases = (0..self.keyspace.database_count()).map(|db| self.keyspace.database(db));
         let keys = (0, databases.map(|database| database.len_with_staged() as u64).sum());
         let writer = SnapshotWriter { state, sink, waiting: VecDeque::new(), current: None, keys };
-        assert!(self.snapshot_writer.replace(writer).is_none(), "only one snapshot or digest can be in progress");
+        assert!(
+            self.snapshot_writer.replace(writer).is_none(),
+            "only one snapshot or digest can be in progress"
+        );
     }
 
     /// Whether a snapshot is being written.
@@ -344,7 +355,10 @@ impl SnapshotWriter {
                 }
             } else {
                 current.pre_image = database.take_pre_image(&current.key, hasher);
-                assert!(current.pre_image.is_some(), "a modified unsaved entry must have a pre-image");
+                assert!(
+                    current.pre_image.is_some(),
+                    "a modified unsaved entry must have a pre-image"
+                );
             }
         }
         drop(databases);
@@ -375,16 +389,20 @@ impl RecordSink {
     /// Returns whether an entry belongs in the output.
     fn includes(&self, entry: &Entry) -> bool {
         match self {
-            Self::Snapshot { full_resync: Some(FullResync { served: Some(served), .. }), .. } => {
-                served.contains(Slot::of_key(entry.key()))
-            }
+            Self::Snapshot {
+                full_resync: Some(FullResync { served: Some(served), .. }), ..
+            } => served.contains(Slot::of_key(entry.key())),
             _ => true,
         }
     }
 
     /// Moves the current entry's omitted field TTLs to the trailer.
     fn flush_field_ttls(&mut self, db: u16, key: &[u8]) {
-        if let Self::Snapshot { full_resync: Some(FullResync { field_ttls: deadlines, trailer: behind, .. }), .. } = self {
+        if let Self::Snapshot {
+            full_resync: Some(FullResync { field_ttls: deadlines, trailer: behind, .. }),
+            ..
+        } = self
+        {
             behind.expire_fields(db, key, deadlines);
             deadlines.clear();
         }
@@ -428,7 +446,12 @@ impl RecordSink {
 fn begin(db: u16, entry: &Entry, sink: &mut RecordSink, out: &mut Vec<u8>) -> LargeEntry {
     sink.open(db, out);
     save_head(entry, sink.dialect(), out);
-    LargeEntry { db, key: entry.key().to_vec(), encoder: IncrementalWriter::default(), pre_image: None }
+    LargeEntry {
+        db,
+        key: entry.key().to_vec(),
+        encoder: IncrementalWriter::default(),
+        pre_image: None,
+    }
 }
 
 /// Emits a database selector if `db` is not the selected one.

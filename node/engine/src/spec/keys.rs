@@ -247,7 +247,9 @@ impl KeySpec {
         word: impl Fn(usize) -> &'a [u8],
     ) -> Result<KeyIndexes, KeysError> {
         let start = match self.begin {
-            BeginSearch::IndexUnlessEmpty(index) if index < arg_count && word(index).is_empty() => None,
+            BeginSearch::IndexUnlessEmpty(index) if index < arg_count && word(index).is_empty() => {
+                None
+            }
             BeginSearch::Index(index) | BeginSearch::IndexUnlessEmpty(index) => Some(index),
             BeginSearch::Keyword(option) | BeginSearch::Option(option) => {
                 option.find(arg_count, &word, matches!(self.find, FindKeys::Range { last: -1, .. }))

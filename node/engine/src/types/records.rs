@@ -184,7 +184,8 @@ impl Records {
     /// Returns the heap memory used, in bytes.
     pub fn heap_bytes(&self) -> usize {
         let chunks = self.chunks.iter().map(|chunk| chunk.bytes.capacity()).sum::<usize>();
-        let long = self.long.as_ref().map_or(0, |long| size_of::<LongRecords>() + long.heap_bytes());
+        let long =
+            self.long.as_ref().map_or(0, |long| size_of::<LongRecords>() + long.heap_bytes());
         self.chunks.heap_bytes() + chunks + long
     }
 
@@ -250,7 +251,11 @@ enum OwnedRecord {
 
 impl OwnedRecord {
     fn of(record: Vec<u8>) -> OwnedRecord {
-        if record.len() <= PACKED_MAX { OwnedRecord::Packed(record) } else { OwnedRecord::Long(record.into()) }
+        if record.len() <= PACKED_MAX {
+            OwnedRecord::Packed(record)
+        } else {
+            OwnedRecord::Long(record.into())
+        }
     }
 }
 

@@ -127,7 +127,9 @@ pub fn describe(fields_expire: bool, client: Client<'_>) -> BTreeMap<String, Vec
 }
 
 fn describe_key(key: &[u8], fields_expire: bool, client: Client<'_>) -> Vec<String> {
-    let Reply::Simple(kind) = client(&[b"TYPE", key]) else { panic!("TYPE returns a simple string") };
+    let Reply::Simple(kind) = client(&[b"TYPE", key]) else {
+        panic!("TYPE returns a simple string")
+    };
     let expiry = client(&[b"PEXPIRETIME", key]);
     let replies = match &*kind {
         "string" => vec![client(&[b"GET", key])],
@@ -135,7 +137,9 @@ fn describe_key(key: &[u8], fields_expire: bool, client: Client<'_>) -> Vec<Stri
         "set" => vec![client(&[b"SMEMBERS", key]).sorted()],
         "zset" => vec![client(&[b"ZRANGE", key, b"0", b"-1", b"WITHSCORES"])],
         "hash" => {
-            let Reply::Array(pairs) = client(&[b"HGETALL", key]) else { panic!("fields and values") };
+            let Reply::Array(pairs) = client(&[b"HGETALL", key]) else {
+                panic!("fields and values")
+            };
             let mut pairs: Vec<Reply> =
                 pairs.chunks(2).map(|pair| Reply::Array(pair.to_vec())).collect();
             if fields_expire {
@@ -150,7 +154,9 @@ fn describe_key(key: &[u8], fields_expire: bool, client: Client<'_>) -> Vec<Stri
         _ => {
             let groups = client(&[b"XINFO", b"GROUPS", key]);
             let pending = match &groups {
-                Reply::Array(groups) if !groups.is_empty() => client(&[b"XPENDING", key, b"readers"]),
+                Reply::Array(groups) if !groups.is_empty() => {
+                    client(&[b"XPENDING", key, b"readers"])
+                }
                 _ => Reply::Null,
             };
             vec![client(&[b"XRANGE", key, b"-", b"+"]), groups, pending]

@@ -55,7 +55,9 @@ enum Comparison {
 fn comparison_for(request: &Request) -> Comparison {
     let has = |word: &str| request.iter().skip(1).any(|one| is(one, word));
     match String::from_utf8_lossy(&request[0]).to_ascii_lowercase().as_str() {
-        "smembers" | "sinter" | "sunion" | "sdiff" | "hkeys" | "hvals" | "keys" => Comparison::Unordered,
+        "smembers" | "sinter" | "sunion" | "sdiff" | "hkeys" | "hvals" | "keys" => {
+            Comparison::Unordered
+        }
         "function" if has("dump") => Comparison::Dumped,
         "function" if has("list") => Comparison::Nested,
         "hgetall" => Comparison::Pairs,
@@ -100,7 +102,10 @@ pub fn is(word: &[u8], name: &str) -> bool {
 /// Returns whether the request may be sent through a script. Excludes requests that need special
 /// comparison, scripting commands, and `OBJECT`, whose replies differ between replicas.
 pub fn may_be_scripted(request: &Request) -> bool {
-    let is_plain = matches!(comparison_for(request), Comparison::Exact | Comparison::Unordered | Comparison::Pairs);
+    let is_plain = matches!(
+        comparison_for(request),
+        Comparison::Exact | Comparison::Unordered | Comparison::Pairs
+    );
     let others =
         ["eval", "eval_ro", "evalsha", "evalsha_ro", "script", "function", "fcall", "object"];
     is_plain && !others.iter().any(|name| is(&request[0], name))
@@ -129,7 +134,8 @@ pub fn run_both(pair: &mut Pair, request: &Request) -> (Reply, Reply) {
     let ours = pair.ours(request);
     let name = inner[0].to_ascii_lowercase();
     let scores = [&b"z"[..], b"bz", b"geo"].iter().any(|start| name.starts_with(start));
-    let (ours, theirs) = if scores { (normalize_scores(ours), normalize_scores(theirs)) } else { (ours, theirs) };
+    let (ours, theirs) =
+        if scores { (normalize_scores(ours), normalize_scores(theirs)) } else { (ours, theirs) };
     if matches!((&ours, &theirs), (Reply::Error(_), _) | (_, Reply::Error(_))) {
         let is_error = |reply: &Reply| matches!(reply, Reply::Error(_));
         if pair.product == Product::Valkey9 && is_error(&ours) && is_error(&theirs) {
@@ -139,7 +145,9 @@ pub fn run_both(pair: &mut Pair, request: &Request) -> (Reply, Reply) {
         return (truncate_error(ours), truncate_error(theirs));
     }
     match view {
-        Comparison::Exact | Comparison::Pop | Comparison::GeneratedId => (mask_hll_cache(ours), mask_hll_cache(theirs)),
+        Comparison::Exact | Comparison::Pop | Comparison::GeneratedId => {
+            (mask_hll_cache(ours), mask_hll_cache(theirs))
+        }
         Comparison::Dumped if matches!((&ours, &theirs), (Reply::Bulk(_), Reply::Bulk(_))) => {
             (theirs.clone(), theirs)
         }
@@ -218,7 +226,9 @@ pub fn normalize_scores(reply: Reply) -> Reply {
             Some(number) => Reply::Double(format_score(number)),
             None => Reply::Double(text),
         },
-        Reply::Array(elements) => Reply::Array(elements.into_iter().map(normalize_scores).collect()),
+        Reply::Array(elements) => {
+            Reply::Array(elements.into_iter().map(normalize_scores).collect())
+        }
         other => other,
     }
 }
@@ -372,7 +382,11 @@ fn leaves(reply: &Reply) -> BTreeSet<Reply> {
 }
 
 /// Continues a scan from the reply `first` to its end and returns all elements.
-fn complete_scan(request: &Request, first: Reply, mut call: impl FnMut(&Request) -> Reply) -> Reply {
+fn complete_scan(
+    request: &Request,
+    first: Reply,
+    mut call: impl FnMut(&Request) -> Reply,
+) -> Reply {
     let cursor_at = if is(&request[0], "scan") { 1 } else { 2 };
     if request[cursor_at] != b"0" {
         // Cursors are not portable between servers.

@@ -26,9 +26,9 @@
 mod support;
 
 mod compare;
-mod replication;
 mod grammar;
 mod pair;
+mod replication;
 mod scripted;
 mod sequence;
 mod state;
@@ -96,7 +96,8 @@ fn grammar(product: Product, family: &str) -> Grammar {
 fn check(family: &str) {
     let wanted = std::env::var("SERVER").unwrap_or_else(|_| "Redis7".into());
     let products = Product::ALL.iter().filter(|product| format!("{product:?}").contains(&wanted));
-    let failed: Vec<String> = products.filter_map(|product| check_with(*product, family).err()).collect();
+    let failed: Vec<String> =
+        products.filter_map(|product| check_with(*product, family).err()).collect();
     assert!(failed.is_empty(), "{family}: {}", failed.join("; "));
 }
 
@@ -131,10 +132,17 @@ fn check_with(product: Product, family: &str) -> Result<(), String> {
         let last = short.last().expect("a failing sequence has a request")[0].to_ascii_lowercase();
         if shown.insert((last, failure.text.clone())) {
             let typed = sequence::format_requests(&short);
-            eprintln!("=== {family}, {product:?}, seed {seed}, {profile:?}\n{typed}{}", failure.text);
+            eprintln!(
+                "=== {family}, {product:?}, seed {seed}, {profile:?}\n{typed}{}",
+                failure.text
+            );
         }
     }
-    if failed.is_empty() { Ok(()) } else { Err(format!("{product:?} differs with seeds {failed:?}")) }
+    if failed.is_empty() {
+        Ok(())
+    } else {
+        Err(format!("{product:?} differs with seeds {failed:?}"))
+    }
 }
 
 #[test]
@@ -213,7 +221,8 @@ fn replicate(
 ) -> Option<String> {
     let profile = Profile::of(seed);
     let failure = replication::run(pair, profile, &requests, propagated).err()?;
-    let mut again = |pair: &mut Pair, fewer: &[Request]| replication::run(pair, profile, fewer, propagated);
+    let mut again =
+        |pair: &mut Pair, fewer: &[Request]| replication::run(pair, profile, fewer, propagated);
     let (short, failure) = sequence::shrink_with(pair, requests, failure, &mut again);
     Some(format!(
         "=== {name}, seed {seed}, {profile:?}\n{}{}",
@@ -250,7 +259,10 @@ fn check_replication(product: Product) {
     // A small number of sequences does not cover every command.
     let never_propagated: Vec<&String> = all.difference(&propagated).collect();
     let is_thorough = number("SEEDS").unwrap_or(REPLICATION_SEEDS) >= 20;
-    assert!(never_propagated.is_empty() || !is_thorough, "these commands were never propagated: {never_propagated:?}");
+    assert!(
+        never_propagated.is_empty() || !is_thorough,
+        "these commands were never propagated: {never_propagated:?}"
+    );
 }
 
 #[test]

@@ -110,7 +110,9 @@ impl Pair {
 
     /// Returns the real server's time, truncated to whole seconds.
     fn time_ms(&mut self) -> u64 {
-        let Reply::Array(parts) = self.server.call(&["TIME"]) else { panic!("TIME returns an array") };
+        let Reply::Array(parts) = self.server.call(&["TIME"]) else {
+            panic!("TIME returns an array")
+        };
         let Reply::Bulk(seconds) = &parts[0] else { panic!("TIME returns strings") };
         let seconds = quoris_resp::parse_i64(seconds).expect("seconds are a number");
         seconds.cast_unsigned() * 1000

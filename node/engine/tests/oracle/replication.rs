@@ -103,7 +103,9 @@ fn replay(pair: &mut Pair) -> Result<(), String> {
     while at < stream.len() {
         spans.clear();
         let parsed = RequestParser::default().next(&stream[at..], &limits, &mut spans, &mut words);
-        let Ok(Parsed::Command { consumed }) = parsed else { panic!("invalid replication stream: {parsed:?}") };
+        let Ok(Parsed::Command { consumed }) = parsed else {
+            panic!("invalid replication stream: {parsed:?}")
+        };
         let word = |span: &Span| stream[at + span.start as usize..][..span.len as usize].to_vec();
         let request: Request = spans.iter().map(word).collect();
         at += consumed;

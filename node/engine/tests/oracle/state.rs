@@ -3,7 +3,7 @@
 
 use std::ops::RangeInclusive;
 
-use super::compare::{encodings, mask_hll_cache, paired, normalize_scores, unordered};
+use super::compare::{encodings, mask_hll_cache, normalize_scores, paired, unordered};
 use super::grammar::Request;
 use super::pair::Pair;
 use super::streams::normalize_info;
@@ -28,7 +28,9 @@ fn words(words: &[&[u8]]) -> Request {
 pub fn compare(pair: &mut Pair) -> Result<(), String> {
     let product = pair.product;
     let normalize = |reply| reply;
-    for_each_key(pair, &mut |pair, key| compare_key(pair, product, key, normalize).and_then(|()| encoding(pair, key)))
+    for_each_key(pair, &mut |pair, key| {
+        compare_key(pair, product, key, normalize).and_then(|()| encoding(pair, key))
+    })
 }
 
 /// Like [`compare`], but ignores encodings, the stream fields of newer releases, and consumer group
@@ -94,7 +96,12 @@ fn keys(pair: &mut Pair) -> Result<Vec<Vec<u8>>, String> {
         .collect())
 }
 
-fn compare_key(pair: &mut Pair, product: Product, key: &[u8], normalize: fn(Reply) -> Reply) -> Result<(), String> {
+fn compare_key(
+    pair: &mut Pair,
+    product: Product,
+    key: &[u8],
+    normalize: fn(Reply) -> Reply,
+) -> Result<(), String> {
     let name = quote(key);
     let kind = words(&[b"TYPE", key]);
     let (ours, theirs) = (pair.ours(&kind), pair.theirs(&kind));
@@ -132,16 +139,22 @@ fn kind_of(reply: &Reply) -> String {
 }
 
 /// Returns the normalized contents of a value.
-fn contents(product: Product, kind: &str, key: &[u8], mut ask: impl FnMut(&Request) -> Reply) -> Reply {
+fn contents(
+    product: Product,
+    kind: &str,
+    key: &[u8],
+    mut ask: impl FnMut(&Request) -> Reply,
+) -> Reply {
     match kind {
         "string" => mask_hll_cache(ask(&words(&[b"GET", key]))),
         "list" => ask(&words(&[b"LRANGE", key, b"0", b"-1"])),
         "set" => ask(&words(&[b"SMEMBERS", key])).sorted(),
         "hash" => paired(ask(&words(&[b"HGETALL", key]))),
         "zset" => normalize_scores(ask(&words(&[b"ZRANGE", key, b"0", b"-1", b"WITHSCORES"]))),
-        "stream" => {
-            normalize_info(product, ask(&words(&[b"XINFO", b"STREAM", key, b"FULL", b"COUNT", b"0"])))
-        }
+        "stream" => normalize_info(
+            product,
+            ask(&words(&[b"XINFO", b"STREAM", key, b"FULL", b"COUNT", b"0"])),
+        ),
         other => panic!("unknown type {other}"),
     }
 }

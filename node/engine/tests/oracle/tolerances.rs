@@ -369,7 +369,10 @@ fn quoris_differences_are_declared_in_specs() {
     for rule in ALL.iter().filter(|rule| rule.cause == Cause::Declared) {
         for name in rule.commands {
             let (_, command) = session.engine.table().find(name.as_bytes()).expect("a command");
-            assert!(!command.spec.differs.is_empty(), "{name} does not declare its difference from Redis");
+            assert!(
+                !command.spec.differs.is_empty(),
+                "{name} does not declare its difference from Redis"
+            );
         }
     }
 }

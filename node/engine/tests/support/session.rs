@@ -66,7 +66,11 @@ impl Session {
         restored.set_script_host(Box::new(LuaHost::new().with_budget(STEPS)));
         self.engine = restored;
         assert_eq!(self.engine.digest(), digest, "the restored engine has the same digest");
-        assert_eq!(self.engine.snapshot().len(), snapshot.len(), "the restored engine has the same snapshot size");
+        assert_eq!(
+            self.engine.snapshot().len(),
+            snapshot.len(),
+            "the restored engine has the same snapshot size"
+        );
     }
 
     /// Runs a command line or `@` directive and returns the rendered reply. `sorted` sorts the

@@ -191,7 +191,11 @@ impl Batch {
 
     /// Adds a precomputed reply that follows a write of its connection. It is sent even if the
     /// batch fails.
-    pub(crate) fn push_reply(&mut self, session: &Rc<Session>, write: impl FnOnce(&mut Writer<'_>)) {
+    pub(crate) fn push_reply(
+        &mut self,
+        session: &Rc<Session>,
+        write: impl FnOnce(&mut Writer<'_>),
+    ) {
         self.push_reply_item(session, write);
         self.assign_to(session);
     }
@@ -300,7 +304,9 @@ impl Batch {
 
     /// Empties the batch, keeping its memory unless that has become large.
     pub(crate) fn recycle(mut self) -> Batch {
-        if self.spans.capacity() > LARGE_BATCH_BYTES / size_of::<Span>() || self.pipelined_reads.capacity() > LARGE_BATCH_BYTES {
+        if self.spans.capacity() > LARGE_BATCH_BYTES / size_of::<Span>()
+            || self.pipelined_reads.capacity() > LARGE_BATCH_BYTES
+        {
             return Batch::default();
         }
         self.pipelined_reads.clear();

@@ -29,4 +29,4 @@ mod waiter;
 
 pub(crate) use self::queues::{BlockedClients, run};
 pub(crate) use self::streams::is_null_reply;
-pub(crate) use self::waiter::{UnblockReason, BlockState, Waiter, may_block};
+pub(crate) use self::waiter::{BlockState, UnblockReason, Waiter, may_block};

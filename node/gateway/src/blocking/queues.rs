@@ -8,8 +8,8 @@ use quoris_engine::spec::Group;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep_until};
 
-use super::{UnblockReason, BlockState, Waiter};
-use crate::gateway::{KeyEventConsumer, Gateway};
+use super::{BlockState, UnblockReason, Waiter};
+use crate::gateway::{Gateway, KeyEventConsumer};
 use crate::session::{CloseState, ParkReason, Session};
 
 /// The waiters on one key, ordered by database and arrival.
@@ -59,7 +59,8 @@ impl BlockedClients {
         let by_key = self.by_key.borrow();
         let mut count = 0;
         for queue in by_key.values() {
-            let wanted = queue.iter().filter(|(_, session)| !consumers_only || is_of_group(session));
+            let wanted =
+                queue.iter().filter(|(_, session)| !consumers_only || is_of_group(session));
             let mut databases: Vec<u16> = wanted.map(|((db, _), _)| *db).collect();
             databases.dedup();
             count += databases.len();
@@ -173,14 +174,18 @@ impl BlockedClients {
 /// Whether a blocked session is still connected, is not about to be unblocked, and has no attempt
 /// in flight.
 fn may_be_served(session: &Session, waiter: &Waiter) -> bool {
-    !waiter.attempt_in_flight && waiter.pending_unblock.is_none() && session.close_state() == CloseState::Open
+    !waiter.attempt_in_flight
+        && waiter.pending_unblock.is_none()
+        && session.close_state() == CloseState::Open
 }
 
 impl Gateway {
     /// Records that the session's blocking command has joined a batch.
     pub(crate) fn mark_first_attempt(&self, session: &Session) {
         *session.block_state.borrow_mut() = BlockState::FirstAttempt(None);
-        self.blocked_clients.first_attempt_count.set(self.blocked_clients.first_attempt_count.get() + 1);
+        self.blocked_clients
+            .first_attempt_count
+            .set(self.blocked_clients.first_attempt_count.get() + 1);
         self.update_blocked_interest();
     }
 
@@ -192,7 +197,9 @@ impl Gateway {
             BlockState::None | BlockState::Blocked(_) => return None,
         };
         session.block_state.take();
-        self.blocked_clients.first_attempt_count.set(self.blocked_clients.first_attempt_count.get() - 1);
+        self.blocked_clients
+            .first_attempt_count
+            .set(self.blocked_clients.first_attempt_count.get() - 1);
         self.update_blocked_interest();
         end
     }
@@ -244,7 +251,9 @@ impl Gateway {
         }
         self.reply(session, |reply| match &end {
             UnblockReason::Timeout => reply.null_array(),
-            UnblockReason::Error(error) | UnblockReason::ErrorAndClose(error) => reply.error(error.as_str()),
+            UnblockReason::Error(error) | UnblockReason::ErrorAndClose(error) => {
+                reply.error(error.as_str())
+            }
         });
         if let UnblockReason::Error(error) | UnblockReason::ErrorAndClose(error) = &end {
             self.count_error(error);
@@ -262,14 +271,17 @@ impl Gateway {
         if session.park_reason() == ParkReason::Blocked {
             session.park_reason.set(ParkReason::NotParked);
         }
-        session.has_pending_commands.set(session.has_pending_commands.get() || session.input_bytes() > 0);
+        session
+            .has_pending_commands
+            .set(session.has_pending_commands.get() || session.input_bytes() > 0);
         self.flusher.mark_dirty(session);
     }
 
     /// Unblocks every client for which `end` returns a reason.
     pub(crate) fn unblock_clients(&self, end: impl Fn(&Session, &Waiter) -> Option<UnblockReason>) {
         for session in self.blocked_clients.sessions() {
-            let end = session.block_state.borrow().waiter().and_then(|waiter| end(&session, waiter));
+            let end =
+                session.block_state.borrow().waiter().and_then(|waiter| end(&session, waiter));
             if let Some(end) = end {
                 self.unblock_client(&session, end);
             }
@@ -277,7 +289,9 @@ impl Gateway {
     }
 
     fn update_blocked_interest(&self) {
-        let is_on = self.blocked_clients.blocked_count.get() + self.blocked_clients.first_attempt_count.get() > 0;
+        let is_on = self.blocked_clients.blocked_count.get()
+            + self.blocked_clients.first_attempt_count.get()
+            > 0;
         self.set_key_event_interest(KeyEventConsumer::Blocked, is_on);
     }
 }

@@ -8,11 +8,11 @@ use quoris_engine::{Args, CommandError, Slot};
 use quoris_resp::encode_command;
 
 use super::UnblockReason;
-use crate::gateway::Gateway;
-use crate::registry::CommandEntry;
-use crate::node_error;
-use crate::session::Session;
 use crate::batch::{Batch, ItemKind, Request, spans_of};
+use crate::gateway::Gateway;
+use crate::node_error;
+use crate::registry::CommandEntry;
+use crate::session::Session;
 
 impl Gateway {
     /// Adds attempts for the waiters that the open batch's items from index `first` onward may
@@ -68,7 +68,8 @@ impl Gateway {
         if self.registry.entry(waiter.number).needs_budget {
             self.add_budget();
         }
-        let join = if waiter.is_reader { Batch::push_blocked_read } else { Batch::push_blocked_write };
+        let join =
+            if waiter.is_reader { Batch::push_blocked_read } else { Batch::push_blocked_write };
         join(&mut self.open_batch.borrow_mut(), session, &request);
     }
 
@@ -134,7 +135,8 @@ impl Gateway {
         let (routes, is_leader) = (self.routes(), self.shard.group().is_leader());
         self.unblock_clients(|session, waiter| {
             let slot = Slot::of_key(waiter.keys().next()?);
-            let route = routes.decide(slot, is_leader, waiter.is_readonly, session.is_encrypted.get());
+            let route =
+                routes.decide(slot, is_leader, waiter.is_readonly, session.is_encrypted.get());
             if self.shard.must_hold(slot, is_leader, &route) {
                 return None;
             }

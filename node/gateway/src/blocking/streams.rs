@@ -18,10 +18,10 @@ use quoris_resp::Writer;
 use tokio::time::Instant;
 
 use super::Waiter;
+use crate::command_timer::CommandTimer;
 use crate::gateway::Gateway;
 use crate::observe::ExecutedCommand;
 use crate::session::Session;
-use crate::command_timer::CommandTimer;
 
 /// Whether an `XREAD` reply is the RESP2 or RESP3 null.
 pub(crate) fn is_null_reply(reply: &[u8]) -> bool {
@@ -44,7 +44,8 @@ impl Gateway {
         let mut has_enqueued = false;
         for (group, sessions) in self.consumers(db, key) {
             let engine = self.shard.engine.borrow();
-            let count = blocking_reads::servable_consumers(&engine, db, key, &group, sessions.len());
+            let count =
+                blocking_reads::servable_consumers(&engine, db, key, &group, sessions.len());
             drop(engine);
             sessions.iter().take(count).for_each(|session| self.enqueue_attempt(session, key));
             has_enqueued |= count > 0;
@@ -55,8 +56,11 @@ impl Gateway {
     /// Replies to the `XREAD` waiters on `key` that have new entries.
     pub(super) fn serve_readers(&self, db: u16, key: &[u8]) {
         for session in self.readers(db, key) {
-            let reply =
-                session.block_state.borrow().waiter().and_then(|waiter| self.read_for_waiter(&session, waiter));
+            let reply = session
+                .block_state
+                .borrow()
+                .waiter()
+                .and_then(|waiter| self.read_for_waiter(&session, waiter));
             if let Some(reply) = reply {
                 self.reply(&session, |writer| writer.raw(&reply));
                 self.resume_blocked_client(&session);

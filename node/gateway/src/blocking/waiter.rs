@@ -7,8 +7,8 @@ use quoris_engine::{Args, CommandError, Engine, Run};
 use quoris_resp::{Span, encode_command};
 use tokio::time::{Duration, Instant};
 
-use crate::registry::CommandEntry;
 use crate::batch::spans_of;
+use crate::registry::CommandEntry;
 
 /// Why a client is unblocked without being served, which determines its reply.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -127,7 +127,11 @@ impl Waiter {
     }
 
     /// Initializes the waiter for a stream command. Returns its timeout in milliseconds.
-    fn init_stream_read(&mut self, args: &Args<'_>, waiting: Option<blocking_reads::BlockedStreamRead>) -> Option<u64> {
+    fn init_stream_read(
+        &mut self,
+        args: &Args<'_>,
+        waiting: Option<blocking_reads::BlockedStreamRead>,
+    ) -> Option<u64> {
         let waiting = waiting.expect("the command ran once and has a BLOCK option");
         encode_command(&mut self.bytes, waiting.retry_args.iter().map(Vec::as_slice));
         if !args.from(0).eq(waiting.retry_args.iter().map(Vec::as_slice)) {
@@ -243,7 +247,11 @@ mod tests {
             ("BLPOP exactly 7", 1),
         ] {
             let waiter = waiter(&registry, line);
-            assert_eq!((waiter.elements_min, waiter.deadline.is_some()), (elements_min, true), "{line}");
+            assert_eq!(
+                (waiter.elements_min, waiter.deadline.is_some()),
+                (elements_min, true),
+                "{line}"
+            );
         }
     }
 

@@ -4,8 +4,8 @@ use quoris_engine::spec::{Flags, Group, Spec, string};
 use quoris_engine::{Args, Result, error};
 use quoris_resp::Writer;
 
-use crate::registry::{NodeCommand, NodeCx, Outcome};
 use crate::node_error;
+use crate::registry::{NodeCommand, NodeCx, Outcome};
 use crate::users::{Context, DEFAULT, Reason};
 
 pub(super) const COMMANDS: &[NodeCommand] = &[AUTH];

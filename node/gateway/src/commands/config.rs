@@ -6,19 +6,19 @@
 
 use std::rc::Rc;
 
-use quoris_config::{Change, Config, SetError, ConfiguredUser};
+use quoris_config::{Change, Config, ConfiguredUser, SetError};
 use quoris_engine::acl::RuleFormat;
 use quoris_engine::spec::{Flags, Group, Spec, block, string};
 use quoris_engine::{Args, CommandError, Result, Settings};
+use quoris_env::event_log::Event;
 use quoris_resp::Writer;
-use quoris_world::event_log::Event;
 
 use super::help;
 use crate::connection::Ports;
 use crate::frontend::reads_touch_keys;
 use crate::gateway::Gateway;
-use crate::registry::{NodeCommand, NodeCx, Outcome};
 use crate::node_error;
+use crate::registry::{NodeCommand, NodeCx, Outcome};
 use crate::settings::{
     addresses_of, cluster_options_of, durability_of, encryption_of, log_sizes_of,
 };
@@ -68,10 +68,15 @@ const RESETSTAT: NodeCommand = NodeCommand::new(
 
 /// CONFIG REWRITE
 const REWRITE: NodeCommand = NodeCommand::new(
-    Spec::new("rewrite", Group::Server, "2.8.0", "Writes the current configuration to the configuration file.")
-        .sub_args(&[])
-        .flags(FLAGS)
-        .tips(ALL_NODES),
+    Spec::new(
+        "rewrite",
+        Group::Server,
+        "2.8.0",
+        "Writes the current configuration to the configuration file.",
+    )
+    .sub_args(&[])
+    .flags(FLAGS)
+    .tips(ALL_NODES),
     rewrite,
 );
 
@@ -163,11 +168,12 @@ fn store_users_in_config(gateway: &Gateway) {
     }
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
     let roster = gateway.users.acl_table();
-    let configured = roster.describe(RuleFormat::Exact).map(|((holder, name), rules)| ConfiguredUser {
-        principal_kind: holder,
-        name: text(name),
-        rules: text(&rules).split(' ').map(str::to_owned).collect(),
-    });
+    let configured =
+        roster.describe(RuleFormat::Exact).map(|((holder, name), rules)| ConfiguredUser {
+            principal_kind: holder,
+            name: text(name),
+            rules: text(&rules).split(' ').map(str::to_owned).collect(),
+        });
     config.set_users(configured.collect());
 }
 
@@ -200,10 +206,15 @@ fn set(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Ou
     // configuration.
     let is_password = pairs.iter().any(|(name, _)| name.eq_ignore_ascii_case(PASSWORD.as_bytes()));
     // Each of these is asynchronous and can fail, so at most one is allowed per call.
-    let slow = [listener_directive.is_some(), is_entry, is_password].into_iter().filter(|is| *is).count();
+    let slow =
+        [listener_directive.is_some(), is_entry, is_password].into_iter().filter(|is| *is).count();
     if slow > 0 && in_exec || slow > 1 {
         roll_back(cx.gateway, change);
-        return Err(if in_exec { node_error::NOT_IN_EXEC } else { node_error::CONFIG_NOT_COMBINABLE });
+        return Err(if in_exec {
+            node_error::NOT_IN_EXEC
+        } else {
+            node_error::CONFIG_NOT_COMBINABLE
+        });
     }
     if is_password {
         return Ok(set_password(cx, change));
@@ -262,8 +273,10 @@ fn set_password(cx: &NodeCx<'_>, change: Change) -> Outcome {
             let before = gateway.users.default();
             let user = before.with(rules, gateway.rule_context()).expect("every password is valid");
             // Propose nothing if the password is unchanged.
-            let set =
-                users::AclTable::of(Some(user).filter(|user| !user.has_same_rules(&before)), Vec::new());
+            let set = users::AclTable::of(
+                Some(user).filter(|user| !user.has_same_rules(&before)),
+                Vec::new(),
+            );
             Ok(Edit { set, ..Edit::default() })
         });
         if let Err(error) = committed.await {
@@ -313,7 +326,8 @@ async fn rebind_listeners(gateway: &Rc<Gateway>, ports: Ports) -> Option<()> {
     let binds = addresses_of(&config).ok()?;
     gateway.listeners.close().await;
     let opened = gateway.listeners.open(&binds, ports).await;
-    let opened = opened.inspect_err(|error| tracing::warn!(%error, "CONFIG SET failed to bind a listener"));
+    let opened =
+        opened.inspect_err(|error| tracing::warn!(%error, "CONFIG SET failed to bind a listener"));
     let (opened, ports) = opened.ok()?;
     gateway.listeners.accept(gateway, opened);
     gateway.ports.set(ports);
@@ -334,14 +348,18 @@ fn to_command_error(error: SetError) -> CommandError {
 /// Rejects changes to replicated settings, which only the leader can make.
 fn check_follower(gateway: &Gateway, change: &Change) -> Result<(), SetError> {
     let engine = gateway.shard.engine.borrow();
-    let is_replicated = |name: &&str| change.includes(name) && engine.settings().get(name).is_some();
+    let is_replicated =
+        |name: &&str| change.includes(name) && engine.settings().get(name).is_some();
     let Some(name) = Settings::NAMES.into_iter().find(is_replicated) else { return Ok(()) };
     let leader = gateway.shard.group().leader();
     let leader = match leader.and_then(|leader| gateway.routes().client_address(leader, false)) {
         Some((host, port)) => format!("its leader, {host}:{port}"),
         None => "its leader, which is currently unknown".to_owned(),
     };
-    Err(SetError::failed(name, format!("this setting applies to the whole shard: set it on {leader}")))
+    Err(SetError::failed(
+        name,
+        format!("this setting applies to the whole shard: set it on {leader}"),
+    ))
 }
 
 /// Reverts a change that has already been applied.

@@ -71,11 +71,18 @@ const READWRITE: NodeCommand = NodeCommand::new(
 
 /// ASKING
 const ASKING: NodeCommand = NodeCommand::new(
-    Spec::new("asking", Group::Cluster, "3.0.0", "Signals that the client is following an -ASK redirect.")
-        .categories(Categories::CONNECTION)
-        .differs("Accepted but has no effect: slots migrate atomically, so no node replies with \
-         `-ASK`.")
-        .flags(FAST),
+    Spec::new(
+        "asking",
+        Group::Cluster,
+        "3.0.0",
+        "Signals that the client is following an -ASK redirect.",
+    )
+    .categories(Categories::CONNECTION)
+    .differs(
+        "Accepted but has no effect: slots migrate atomically, so no node replies with \
+         `-ASK`.",
+    )
+    .flags(FAST),
     asking,
 );
 

@@ -5,8 +5,8 @@ use quoris_engine::{Args, CommandError, REDIS_VERSION, Result};
 use quoris_resp::{Protocol, Writer, parse_i64};
 
 use super::authentication::authenticate;
-use crate::registry::{NodeCommand, NodeCx, Outcome};
 use crate::node_error;
+use crate::registry::{NodeCommand, NodeCx, Outcome};
 
 pub(super) const COMMANDS: &[NodeCommand] = &[HELLO];
 

@@ -10,7 +10,7 @@ use quoris_resp::{Writer, parse_i64};
 use tokio::time::Instant;
 
 use super::help;
-use crate::observe::hotkeys::{HotKeysTracker, HotKeysOptions};
+use crate::observe::hotkeys::{HotKeysOptions, HotKeysTracker};
 use crate::observe::slots::ResourceUsage;
 use crate::process::CpuUse;
 use crate::registry::{NodeCommand, NodeCx, Outcome};
@@ -23,7 +23,8 @@ const EACH_NODE: &str = "request_policy:special";
 
 /// HOTKEYS subcommand
 const HOTKEYS: NodeCommand = NodeCommand::container(
-    Spec::new("hotkeys", Group::Server, "8.6.0", "A container for hot key tracking commands.").arity(-2),
+    Spec::new("hotkeys", Group::Server, "8.6.0", "A container for hot key tracking commands.")
+        .arity(-2),
     SUBCOMMANDS,
 );
 
@@ -259,7 +260,11 @@ fn get(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outco
     let (elapsed, cpu) = search.ended.unwrap_or_else(passed);
     let fields = numeric_fields(search, elapsed, cpu);
     let lists = [
-        (search.options.by_time, "by-cpu-time-us", ResourceUsage::micros as fn(&ResourceUsage) -> u64),
+        (
+            search.options.by_time,
+            "by-cpu-time-us",
+            ResourceUsage::micros as fn(&ResourceUsage) -> u64,
+        ),
         (search.options.by_traffic, "by-net-bytes", ResourceUsage::bytes),
     ];
     let lists = lists.into_iter().filter(|(is_wanted, _, _)| *is_wanted);
@@ -283,7 +288,11 @@ fn get(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outco
 }
 
 /// Returns the numeric fields of the `HOTKEYS GET` reply.
-fn numeric_fields(search: &HotKeysTracker, elapsed: Duration, cpu: CpuUse) -> Vec<(&'static str, u64)> {
+fn numeric_fields(
+    search: &HotKeysTracker,
+    elapsed: Duration,
+    cpu: CpuUse,
+) -> Vec<(&'static str, u64)> {
     let options = &search.options;
     let (is_selected, is_sampled) = (options.slots.is_some(), options.ratio > 1);
     let millis = |now: Duration, before: Duration| now.saturating_sub(before).as_millis() as u64;

@@ -29,8 +29,10 @@ const fn sub(name: &'static str, summary: &'static str) -> Spec {
 }
 
 /// MEMORY DOCTOR
-const DOCTOR: NodeCommand =
-    NodeCommand::new(sub("doctor", "Returns a human-readable memory report.").tips(SPECIAL), doctor);
+const DOCTOR: NodeCommand = NodeCommand::new(
+    sub("doctor", "Returns a human-readable memory report.").tips(SPECIAL),
+    doctor,
+);
 
 /// MEMORY HELP
 const HELP: NodeCommand = NodeCommand::new(
@@ -62,8 +64,10 @@ const STATS: NodeCommand =
 /// MEMORY USAGE key [SAMPLES count]
 const USAGE: NodeCommand = NodeCommand::reading(
     sub("usage", "Returns the memory usage of a key and its value.")
-        .differs("Exact regardless of `SAMPLES`, because collections track their size. In a script \
-         that may write, it is an estimate that is identical on every replica.")
+        .differs(
+            "Exact regardless of `SAMPLES`, because collections track their size. In a script \
+         that may write, it is an estimate that is identical on every replica.",
+        )
         .sub_args(&[
             key("key").access(KeyAccess::PEEK),
             integer("count").after("SAMPLES").optional(),

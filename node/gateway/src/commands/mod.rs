@@ -5,7 +5,6 @@
 //! handlers.
 
 mod acl;
-mod replicaof;
 mod authentication;
 pub(crate) mod client;
 pub(crate) mod cluster;
@@ -25,6 +24,7 @@ mod module;
 mod monitor;
 mod persistence;
 pub(crate) mod pubsub;
+mod replicaof;
 mod replication;
 mod server;
 mod slowlog;

@@ -11,7 +11,8 @@ use crate::{node_error, subcommands};
 pub(super) const COMMANDS: &[NodeCommand] = &[MODULE];
 
 const LOAD_FLAGS: Flags = Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::NO_ASYNC_LOADING);
-const UNSUPPORTED_NOTE: &str = "Always rejected: third-party native code could make replicas diverge.";
+const UNSUPPORTED_NOTE: &str =
+    "Always rejected: third-party native code could make replicas diverge.";
 
 /// MODULE subcommand
 const MODULE: NodeCommand = NodeCommand::container(

@@ -4,8 +4,8 @@ use quoris_engine::spec::{Flags, Group, Spec};
 use quoris_engine::{Args, Result};
 use quoris_resp::Writer;
 
-use crate::registry::{NodeCommand, NodeCx, Outcome};
 use crate::node_error;
+use crate::registry::{NodeCommand, NodeCx, Outcome};
 
 pub(super) const COMMANDS: &[NodeCommand] = &[MONITOR];
 

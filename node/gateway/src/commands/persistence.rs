@@ -7,8 +7,8 @@ use quoris_engine::{Args, Result, error};
 use quoris_resp::Writer;
 use quoris_shard::SaveKind;
 
-use crate::registry::{NodeCommand, NodeCx, Outcome};
 use crate::node_error;
+use crate::registry::{NodeCommand, NodeCx, Outcome};
 
 pub(super) const COMMANDS: &[NodeCommand] = &[SAVE, BGSAVE, LASTSAVE, BGREWRITEAOF];
 

@@ -9,8 +9,8 @@ use quoris_resp::{Writer, parse_i64};
 use tokio::task::yield_now;
 
 use crate::gateway::Gateway;
-use crate::registry::{NodeCommand, NodeCx, Outcome};
 use crate::node_error;
+use crate::registry::{NodeCommand, NodeCx, Outcome};
 
 pub(super) const COMMANDS: &[NodeCommand] = &[REPLICAOF, SLAVEOF, FAILOVER];
 
@@ -25,12 +25,19 @@ const LEADER: &[Arg] = &[one_of(
 
 const fn replicaof_command(name: &'static str, since: &'static str) -> NodeCommand {
     NodeCommand::new(
-        Spec::new(name, Group::Server, since, "Makes the node a replica of a Redis or Valkey server.")
-            .args(LEADER)
-            .arity(3)
-            .differs("Only for an empty standalone node, and only until it stops. Within a shard, use \
-             `CLUSTER FAILOVER`.")
-            .flags(INTERNAL.or(Flags::STALE).or(Flags::NO_ASYNC_LOADING)),
+        Spec::new(
+            name,
+            Group::Server,
+            since,
+            "Makes the node a replica of a Redis or Valkey server.",
+        )
+        .args(LEADER)
+        .arity(3)
+        .differs(
+            "Only for an empty standalone node, and only until it stops. Within a shard, use \
+             `CLUSTER FAILOVER`.",
+        )
+        .flags(INTERNAL.or(Flags::STALE).or(Flags::NO_ASYNC_LOADING)),
         replicaof,
     )
 }
@@ -83,7 +90,9 @@ fn replicaof(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Res
             return Ok(Outcome::Done);
         }
         // A node that has not applied its log yet only appears to be empty.
-        if gateway.shard.loading.status(&gateway.shard).is_some() || !gateway.is_leader_confirmed.get() {
+        if gateway.shard.loading.status(&gateway.shard).is_some()
+            || !gateway.is_leader_confirmed.get()
+        {
             return Err(node_error::LOADING);
         }
         if !is_following && !is_empty(&gateway) {

@@ -13,8 +13,8 @@ use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::gateway::Gateway;
-use crate::registry::{NodeCommand, NodeCx, Outcome};
 use crate::node_error;
+use crate::registry::{NodeCommand, NodeCx, Outcome};
 use crate::session::Session;
 use crate::upstream::MasterLink;
 
@@ -27,8 +27,10 @@ const POLL_INTERVAL: Duration = Duration::from_millis(2);
 const WAIT: NodeCommand = NodeCommand::new(
     Spec::new("wait", Group::Generic, "3.0.0", "Waits until followers have this client's writes.")
         .categories(Categories::CONNECTION)
-        .differs("A write is already on a quorum when it is acknowledged. Counts all followers that \
-         have it; in a script, none.")
+        .differs(
+            "A write is already on a quorum when it is acknowledged. Counts all followers that \
+         have it; in a script, none.",
+        )
         .tips(&["request_policy:all_shards", "response_policy:agg_min"])
         .args(&[integer("numreplicas"), integer("timeout")])
         .flags(Flags::BLOCKING),
@@ -50,10 +52,15 @@ const WAITAOF: NodeCommand = NodeCommand::new(
 
 /// ROLE
 const ROLE: NodeCommand = NodeCommand::new(
-    Spec::new("role", Group::Server, "2.8.12", "Returns the node's replication role and its followers or leader.")
-        .categories(Categories::ADMIN.or(Categories::DANGEROUS))
-        .differs("Offsets are indexes of the shard's log.")
-        .flags(Flags::FAST.or(Flags::NOSCRIPT).or(Flags::LOADING).or(Flags::STALE)),
+    Spec::new(
+        "role",
+        Group::Server,
+        "2.8.12",
+        "Returns the node's replication role and its followers or leader.",
+    )
+    .categories(Categories::ADMIN.or(Categories::DANGEROUS))
+    .differs("Offsets are indexes of the shard's log.")
+    .flags(Flags::FAST.or(Flags::NOSCRIPT).or(Flags::LOADING).or(Flags::STALE)),
     role,
 );
 
@@ -66,7 +73,8 @@ fn wait(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<O
     }
     let (gateway, session) = (Rc::clone(cx.gateway), Rc::clone(cx.session));
     Ok(Outcome::Async(Box::pin(async move {
-        unless_unblocked(&session, wait_for_followers(&gateway, &session, wanted, deadline)).await?;
+        unless_unblocked(&session, wait_for_followers(&gateway, &session, wanted, deadline))
+            .await?;
         let reached = caught_up_followers(&gateway, &session);
         gateway.reply(&session, |reply| reply.integer(reached));
         Ok(())
@@ -136,7 +144,12 @@ async fn sleep_until_deadline(deadline: Option<Instant>) {
 }
 
 /// Waits until `wanted` followers have the client's last write, or the deadline.
-async fn wait_for_followers(gateway: &Gateway, session: &Session, wanted: i64, deadline: Option<Instant>) {
+async fn wait_for_followers(
+    gateway: &Gateway,
+    session: &Session,
+    wanted: i64,
+    deadline: Option<Instant>,
+) {
     while caught_up_followers(gateway, session) < wanted
         && deadline.is_none_or(|deadline| Instant::now() < deadline)
     {

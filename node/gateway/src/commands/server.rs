@@ -2,12 +2,12 @@
 
 use quoris_engine::spec::{Flags, Group, Spec, one_of, token};
 use quoris_engine::{Args, Result, error};
+use quoris_env::Exit;
 use quoris_resp::Writer;
-use quoris_world::Exit;
 use tokio::time::Instant;
 
-use crate::registry::{NodeCommand, NodeCx, Outcome};
 use crate::node_error;
+use crate::registry::{NodeCommand, NodeCx, Outcome};
 
 pub(super) const COMMANDS: &[NodeCommand] = &[TIME, SHUTDOWN];
 

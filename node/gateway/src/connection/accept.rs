@@ -120,7 +120,11 @@ impl<T: Transport> Acceptor<T> {
                 reject(&gateway, stream, node_error::MAX_CLIENTS);
             } else {
                 ticket.tls_received = Some(stream.received());
-                start_session(&gateway, stream, ConnectionInfo { name, ticket: Some(ticket), ..info });
+                start_session(
+                    &gateway,
+                    stream,
+                    ConnectionInfo { name, ticket: Some(ticket), ..info },
+                );
             }
         });
     }
@@ -137,7 +141,14 @@ impl Gateway {
         start_session(
             self,
             stream,
-            ConnectionInfo { peer, local, descriptor: -1, is_encrypted: false, name: None, ticket: None },
+            ConnectionInfo {
+                peer,
+                local,
+                descriptor: -1,
+                is_encrypted: false,
+                name: None,
+                ticket: None,
+            },
         );
         self.evict_unauthenticated();
     }

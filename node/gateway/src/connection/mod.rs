@@ -6,8 +6,8 @@
 //! only while a command is incomplete or waiting.
 
 mod accept;
-mod listeners;
 mod eviction_queue;
+mod listeners;
 mod socket;
 mod tls;
 mod unauthenticated;
@@ -20,9 +20,9 @@ use std::task::{Context, Poll, ready};
 use tokio::io::ReadBuf;
 use tokio::time::Instant;
 
+pub use self::eviction_queue::EvictionQueue;
 pub(crate) use self::listeners::close_listeners_on_drop;
 pub use self::listeners::{ListenError, Listener, Listeners, Ports};
-pub use self::eviction_queue::EvictionQueue;
 pub(crate) use self::socket::Socket;
 pub use self::tls::{Tls, TlsError};
 pub(crate) use self::unauthenticated::{Ticket, Unauthenticated, enforce_authentication_timeout};
@@ -114,13 +114,15 @@ impl Connection<'_> {
                     continue;
                 }
                 session.stall();
-                if !matches!(session.park_reason(), ParkReason::AsyncCommand | ParkReason::Blocked) {
+                if !matches!(session.park_reason(), ParkReason::AsyncCommand | ParkReason::Blocked)
+                {
                     return Poll::Pending;
                 }
                 continue;
             }
             let is_full = ready!(self.poll_receive(cx))?;
-            let keeps_reading = matches!(session.park_reason(), ParkReason::AsyncCommand | ParkReason::Blocked);
+            let keeps_reading =
+                matches!(session.park_reason(), ParkReason::AsyncCommand | ParkReason::Blocked);
             if session.close_state() != CloseState::Open || keeps_reading {
                 continue;
             }
@@ -228,7 +230,9 @@ impl Connection<'_> {
     fn poll_async_command(&self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let session = self.session;
         let mut async_command = session.async_command.borrow_mut();
-        let future = async_command.as_mut().expect("a connection parked for an asynchronous command has its future");
+        let future = async_command
+            .as_mut()
+            .expect("a connection parked for an asynchronous command has its future");
         if let Poll::Ready(result) = future.as_mut().poll(cx) {
             *async_command = None;
             drop(async_command);

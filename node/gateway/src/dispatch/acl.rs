@@ -4,8 +4,8 @@ use quoris_engine::spec::Flags;
 use quoris_engine::{Args, version};
 
 use super::run::{Runner, StepResult};
-use crate::registry::{CommandEntry, MultiRole};
 use crate::node_error;
+use crate::registry::{CommandEntry, MultiRole};
 use crate::session::ParkReason;
 use crate::users::{Context, SCRIPT_USER_COMMAND};
 
@@ -20,7 +20,8 @@ impl Runner<'_> {
     ) -> Option<StepResult> {
         let session = self.session;
         if !session.authenticated.get() {
-            let needs_no_auth = entry.has(Flags::NO_AUTH) || self.gateway.is_proven_claim(entry, args);
+            let needs_no_auth =
+                entry.has(Flags::NO_AUTH) || self.gateway.is_proven_claim(entry, args);
             return (!needs_no_auth).then(|| self.reject(entry, &node_error::NO_AUTH, output));
         }
         let is_writing_script = entry.as_read.is_some() && entry.command.writes();
@@ -55,6 +56,7 @@ impl Runner<'_> {
         let number = self.gateway.registry.number_of(SCRIPT_USER_COMMAND);
         let number = number.expect("the engine declares this command");
         let catalogue = self.gateway.registry.catalogue();
-        open_batch.set_caller(user.as_ref().map(|user| user.script_user_command(catalogue)), number);
+        open_batch
+            .set_caller(user.as_ref().map(|user| user.script_user_command(catalogue)), number);
     }
 }

@@ -9,12 +9,12 @@ use quoris_engine::{Args, error, version};
 use quoris_resp::encode_command;
 use quoris_shard::Admission;
 
-use super::run::{Runner, RouteDecision};
+use super::run::{RouteDecision, Runner};
+use crate::batch::ItemKind;
 use crate::gateway::Gateway;
 use crate::registry::CommandEntry;
 use crate::session::ParkReason;
 use crate::transactions::Transaction;
-use crate::batch::ItemKind;
 
 /// A request or transaction of more bytes than this is admitted by its size.
 pub(super) const LARGE_REQUEST: usize = 1 << 20;
@@ -82,7 +82,9 @@ impl Runner<'_> {
         match gateway.shard.admit(estimate, reserved) {
             Admission::Reject => return RouteDecision::Reject(error::OUT_OF_MEMORY),
             Admission::Wait if self.has_batch => return RouteDecision::Wait(ParkReason::Batch),
-            Admission::Wait if !self.has_waited_too_long() => return RouteDecision::Wait(ParkReason::InFlight),
+            Admission::Wait if !self.has_waited_too_long() => {
+                return RouteDecision::Wait(ParkReason::InFlight);
+            }
             // Other clients keep the memory reserved. The budget still bounds this write.
             Admission::Wait | Admission::Admit => {}
         }

@@ -1,10 +1,10 @@
 //! Parses commands in chunks, so that the memory of their keys can be prefetched while the first
 //! one runs.
 
-use quoris_engine::{PREFETCH_BATCH, Args, Engine, PreparedKey, PrefetchTarget};
+use quoris_engine::{Args, Engine, PREFETCH_BATCH, PrefetchTarget, PreparedKey};
 use quoris_resp::{Limits, Parsed, ProtocolError, Span};
 
-use crate::registry::{ResolvedName, Registry, Renamed};
+use crate::registry::{Registry, Renamed, ResolvedName};
 use crate::session::Input;
 
 /// A parsed command that has not run yet.
@@ -93,7 +93,8 @@ impl Chunk {
                 std::mem::swap(&mut command.spans, &mut state.spans);
             }
             let rest = &bytes[self.end..];
-            let parsed = state.parser.next(rest, limits, &mut command.spans, &mut command.inline_args);
+            let parsed =
+                state.parser.next(rest, limits, &mut command.spans, &mut command.inline_args);
             let (consumed, is_inline) = match parsed {
                 Ok(Parsed::Command { consumed }) => (consumed, false),
                 Ok(Parsed::Inline { consumed }) => (consumed, true),

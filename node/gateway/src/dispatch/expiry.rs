@@ -11,7 +11,7 @@ use quoris_engine::commands::reads_by_pattern;
 use quoris_engine::spec::Group;
 use quoris_engine::{Args, Engine};
 
-use super::run::{Runner, RouteDecision};
+use super::run::{RouteDecision, Runner};
 use crate::registry::{CommandEntry, Keys};
 use crate::session::ParkReason;
 use crate::transactions::Transaction;
@@ -51,7 +51,13 @@ impl Runner<'_> {
 }
 
 /// Whether the command's reply might change if an entry stamped `now_ms` were applied first.
-fn may_observe(engine: &Engine, entry: &CommandEntry, args: &Args<'_>, db: u16, now_ms: u64) -> bool {
+fn may_observe(
+    engine: &Engine,
+    entry: &CommandEntry,
+    args: &Args<'_>,
+    db: u16,
+    now_ms: u64,
+) -> bool {
     let is_pending = |word: usize| engine.key_has_pending_expiry(db, args.get(word), now_ms);
     match entry.keys {
         // A script can read undeclared keys of any database.

@@ -14,10 +14,10 @@
 //! A command that can be neither run nor rejected yet stops the pipeline. It stays in the input
 //! buffer and is dispatched again when the connection is unparked.
 
+mod acl;
 mod admission;
 mod chunk;
 mod expiry;
-mod acl;
 mod route;
 mod run;
 mod script;
@@ -63,14 +63,18 @@ pub(crate) fn process(
     let mut output = gateway.take_output(session);
     session.running_bytes.set(input.len());
     let mut runner = Runner::new(gateway, session, now);
-    let (progress, park_reason) = dispatch_commands(gateway, session, input, &mut runner, &mut output);
+    let (progress, park_reason) =
+        dispatch_commands(gateway, session, input, &mut runner, &mut output);
     let has_batch = runner.finish();
     session.running_bytes.set(0);
     let has_output = !output.is_empty();
     gateway.restore_output(session, output);
     let park_reason = if has_batch { ParkReason::Batch } else { park_reason };
     session.time_committed.set(false);
-    if !matches!(park_reason, ParkReason::Lease | ParkReason::Expiry | ParkReason::Leader | ParkReason::InFlight) {
+    if !matches!(
+        park_reason,
+        ParkReason::Lease | ParkReason::Expiry | ParkReason::Leader | ParkReason::InFlight
+    ) {
         session.leaderless_since.set(None);
     }
     if park_reason != ParkReason::NotParked {
@@ -104,13 +108,22 @@ fn dispatch_commands(
             let reply_start = output.len();
             let step = runner.step(parsed, input, output);
             if matches!(step, StepResult::Next | StepResult::ParkAfter(_)) {
-                record_sizes(gateway, session, parsed, input, output.len().saturating_sub(reply_start));
+                record_sizes(
+                    gateway,
+                    session,
+                    parsed,
+                    input,
+                    output.len().saturating_sub(reply_start),
+                );
             }
             match step {
                 StepResult::Next if output.len() > OUTPUT_PAUSE_BYTES => {
                     gateway.shard.note_allocation(output.len());
                     state.parser = RequestParser::default();
-                    return (Progress { consumed: parsed.end, wants_more: false }, ParkReason::NotParked);
+                    return (
+                        Progress { consumed: parsed.end, wants_more: false },
+                        ParkReason::NotParked,
+                    );
                 }
                 StepResult::Next => {}
                 StepResult::ParkAndRetry(park_reason) => {
@@ -123,7 +136,10 @@ fn dispatch_commands(
                 }
                 StepResult::Close => {
                     session.close_after_reply();
-                    return (Progress { consumed: input.len(), wants_more: true }, ParkReason::NotParked);
+                    return (
+                        Progress { consumed: input.len(), wants_more: true },
+                        ParkReason::NotParked,
+                    );
                 }
             }
         }
@@ -141,7 +157,10 @@ fn dispatch_commands(
                 Writer::new(output, session.protocol.get()).error(&text);
                 gateway.stats.record_error("ERR");
                 session.close_after_reply();
-                return (Progress { consumed: input.len(), wants_more: true }, ParkReason::NotParked);
+                return (
+                    Progress { consumed: input.len(), wants_more: true },
+                    ParkReason::NotParked,
+                );
             }
             Tail::More if !authenticated && output.len() > UNAUTHENTICATED_OUTPUT_PAUSE => {
                 return (Progress { consumed: at, wants_more: false }, ParkReason::NotParked);
@@ -154,7 +173,13 @@ fn dispatch_commands(
 /// Records a dispatched command's request and reply sizes for the slot statistics, hot keys and
 /// command logs. `reply` excludes replies that are produced later by a batch.
 #[inline]
-fn record_sizes(gateway: &Gateway, session: &Session, parsed: &ParsedCommand, input: &[u8], reply: usize) {
+fn record_sizes(
+    gateway: &Gateway,
+    session: &Session,
+    parsed: &ParsedCommand,
+    input: &[u8],
+    reply: usize,
+) {
     let (instruments, request) = (&gateway.instruments, parsed.end - parsed.start);
     if instruments.tracks_key_usage()
         && let Some(number) = parsed.number

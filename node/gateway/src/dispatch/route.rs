@@ -5,9 +5,9 @@ use quoris_engine::commands::check_slots;
 use quoris_engine::spec::Flags;
 use quoris_engine::{Args, CommandError, Slot, error, version};
 
-use super::run::{Runner, LeaderState, RouteDecision};
-use crate::registry::{CommandEntry, Keys};
+use super::run::{LeaderState, RouteDecision, Runner};
 use crate::node_error;
+use crate::registry::{CommandEntry, Keys};
 use crate::session::ParkReason;
 use crate::transactions::Transaction;
 
@@ -79,7 +79,12 @@ impl Runner<'_> {
 
     /// Rejects a `denyoom` write while the shard is out of memory.
     #[inline]
-    fn check_memory(&self, decision: RouteDecision, entry: &CommandEntry, writes: bool) -> RouteDecision {
+    fn check_memory(
+        &self,
+        decision: RouteDecision,
+        entry: &CommandEntry,
+        writes: bool,
+    ) -> RouteDecision {
         let needs_room = writes && entry.has(Flags::DENYOOM);
         match decision {
             RouteDecision::Execute if needs_room && self.gateway.shard.is_out_of_memory() => {
@@ -109,7 +114,11 @@ impl Runner<'_> {
                 _ => false,
             };
         if is_owned && leader_state.is_leader {
-            if writes || leader_state.has_lease || self.has_batch() || self.session.read_index_confirmed.get() {
+            if writes
+                || leader_state.has_lease
+                || self.has_batch()
+                || self.session.read_index_confirmed.get()
+            {
                 return RouteDecision::Execute;
             }
             return self.wait(ParkReason::Lease);
@@ -159,7 +168,9 @@ impl Runner<'_> {
         match route {
             Route::Local if !leader_state.is_leader => RouteDecision::Execute,
             Route::Local if !wants_lease || leader_state.has_lease => RouteDecision::Execute,
-            Route::Local if self.has_batch() || self.session.read_index_confirmed.get() => RouteDecision::Execute,
+            Route::Local if self.has_batch() || self.session.read_index_confirmed.get() => {
+                RouteDecision::Execute
+            }
             Route::Local => self.wait(ParkReason::Lease),
             Route::Moved { host, port } => {
                 RouteDecision::Reject(node_error::moved(slot.number(), &host, port))
@@ -199,7 +210,11 @@ impl Runner<'_> {
     }
 
     /// Routes a command on shard channels, which any replica of the shard can serve.
-    pub(super) fn route_shard_channel(&mut self, entry: &CommandEntry, args: &Args<'_>) -> RouteDecision {
+    pub(super) fn route_shard_channel(
+        &mut self,
+        entry: &CommandEntry,
+        args: &Args<'_>,
+    ) -> RouteDecision {
         let slot = match slot_of(entry, args, None, self.gateway.is_single_shard.get()) {
             Ok(Some(slot)) => slot,
             // Without a channel argument it applies to the client's own subscriptions.
@@ -219,7 +234,11 @@ impl Runner<'_> {
 
     /// Routes a transaction. If `watches` is set it depends on the applied state, so it needs the
     /// lease even if it writes.
-    pub(super) fn route_transaction(&mut self, transaction: &Transaction, watches: bool) -> RouteDecision {
+    pub(super) fn route_transaction(
+        &mut self,
+        transaction: &Transaction,
+        watches: bool,
+    ) -> RouteDecision {
         if !transaction.needs_data() && !watches {
             return RouteDecision::Execute;
         }
@@ -234,7 +253,10 @@ impl Runner<'_> {
         let lacks_lease = leader_state.is_leader && wants_lease && !leader_state.has_lease;
         match transaction.slot() {
             Some(slot) => self.route_by_slot(slot, writes, wants_lease, leader_state),
-            None if lacks_lease && !self.has_batch() && !self.session.read_index_confirmed.get() => {
+            None if lacks_lease
+                && !self.has_batch()
+                && !self.session.read_index_confirmed.get() =>
+            {
                 self.wait(ParkReason::Lease)
             }
             None => self.route_keyless(writes, leader_state),

@@ -10,20 +10,20 @@ use quoris_resp::{Writer, encode_command};
 use tokio::time::Instant;
 
 use super::admission::LARGE_REQUEST;
+use super::apply_reply_mode;
 use super::chunk::ParsedCommand;
 use super::route::slot_of;
-use super::apply_reply_mode;
+use crate::batch::{Batch, Request, spans_of};
 use crate::blocking::{Waiter, is_null_reply, may_block};
+use crate::command_timer::CommandTimer;
 use crate::commands;
 use crate::flush;
 use crate::gateway::Gateway;
-use crate::observe::ExecutedCommand;
-use crate::registry::{CommandEntry, Keys, NodeCx, Outcome, MultiRole};
 use crate::node_error;
+use crate::observe::ExecutedCommand;
+use crate::registry::{CommandEntry, Keys, MultiRole, NodeCx, Outcome};
 use crate::scripts::ReadOnlyVariant;
 use crate::session::{ParkReason, Session};
-use crate::command_timer::CommandTimer;
-use crate::batch::{Batch, Request, spans_of};
 
 /// How the pipeline continues after a command.
 pub(super) enum StepResult {
@@ -105,7 +105,12 @@ impl<'a> Runner<'a> {
     /// Checks, routes and executes one command.
     #[inline(always)]
     #[expect(clippy::inline_always, reason = "measured: it runs for every request")]
-    pub(super) fn step(&mut self, parsed: &ParsedCommand, input: &[u8], output: &mut Vec<u8>) -> StepResult {
+    pub(super) fn step(
+        &mut self,
+        parsed: &ParsedCommand,
+        input: &[u8],
+        output: &mut Vec<u8>,
+    ) -> StepResult {
         let args = parsed.args(input);
         let Some(number) = parsed.number else { return self.reject_unknown(&args, output) };
         let entry = self.gateway.registry.entry(number);
@@ -239,11 +244,16 @@ impl<'a> Runner<'a> {
     pub(super) fn leader_state(&mut self) -> LeaderState {
         let Runner { gateway, session, now, now_ms, .. } = *self;
         *self.leader_state.get_or_insert_with(|| {
-            let group = gateway.shard.try_group().expect("the group starts before the first client");
+            let group =
+                gateway.shard.try_group().expect("the group starts before the first client");
             let is_leader = gateway.accepts_writes(&group) && gateway.shard.can_serve();
             let has_pending_expiry =
                 gateway.shard.engine.borrow().has_pending_expiry(session.db.get(), now_ms);
-            LeaderState { is_leader, has_lease: is_leader && group.can_read(now), has_pending_expiry }
+            LeaderState {
+                is_leader,
+                has_lease: is_leader && group.can_read(now),
+                has_pending_expiry,
+            }
         })
     }
 
@@ -252,11 +262,20 @@ impl<'a> Runner<'a> {
     fn read(&mut self, entry: &CommandEntry, args: Args<'_>, output: &mut Vec<u8>) -> StepResult {
         let (reply_start, db) = (output.len(), self.session.db.get());
         let time = self.run_read(db, entry, args, output);
-        if entry.has(Flags::BLOCKING) && is_null_reply(&output[reply_start..]) && may_block(entry, &args) {
+        if entry.has(Flags::BLOCKING)
+            && is_null_reply(&output[reply_start..])
+            && may_block(entry, &args)
+        {
             output.truncate(reply_start);
             return self.block_on_streams(entry, args);
         }
-        self.gateway.after_command(&ExecutedCommand { session: self.session, entry, args, db, time });
+        self.gateway.after_command(&ExecutedCommand {
+            session: self.session,
+            entry,
+            args,
+            db,
+            time,
+        });
         apply_reply_mode(self.session, output, reply_start);
         StepResult::Next
     }
@@ -273,9 +292,21 @@ impl<'a> Runner<'a> {
         StepResult::ParkAfter(ParkReason::Blocked)
     }
 
-    pub(super) fn read_in(&mut self, db: u16, entry: &CommandEntry, args: Args<'_>, output: &mut Vec<u8>) {
+    pub(super) fn read_in(
+        &mut self,
+        db: u16,
+        entry: &CommandEntry,
+        args: Args<'_>,
+        output: &mut Vec<u8>,
+    ) {
         let time = self.run_read(db, entry, args, output);
-        self.gateway.after_command(&ExecutedCommand { session: self.session, entry, args, db, time });
+        self.gateway.after_command(&ExecutedCommand {
+            session: self.session,
+            entry,
+            args,
+            db,
+            time,
+        });
     }
 
     #[inline(always)]
@@ -327,7 +358,12 @@ impl<'a> Runner<'a> {
         self.timer.after(entry)
     }
 
-    fn node_command(&mut self, entry: &CommandEntry, args: Args<'_>, output: &mut Vec<u8>) -> StepResult {
+    fn node_command(
+        &mut self,
+        entry: &CommandEntry,
+        args: Args<'_>,
+        output: &mut Vec<u8>,
+    ) -> StepResult {
         let Some(handler) = entry.handler else { return StepResult::Next };
         if self.has_batch {
             return match entry.role {
@@ -366,7 +402,13 @@ impl<'a> Runner<'a> {
         let outcome = handler(&mut cx, args, &mut reply);
         let outcome = if reply.is_truncated() { Err(error::REPLY_TOO_LARGE) } else { outcome };
         let time = self.timer.after(entry);
-        self.gateway.after_command(&ExecutedCommand { session: self.session, entry, args, db, time });
+        self.gateway.after_command(&ExecutedCommand {
+            session: self.session,
+            entry,
+            args,
+            db,
+            time,
+        });
         // The command may have changed this node's leadership state.
         self.leader_state = None;
         match outcome {

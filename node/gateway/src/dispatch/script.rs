@@ -3,12 +3,12 @@
 use quoris_engine::{Args, Run};
 use tokio::time::Instant;
 
-use super::chunk::ParsedCommand;
-use super::run::{Runner, StepResult, RouteDecision};
 use super::apply_reply_mode;
+use super::chunk::ParsedCommand;
+use super::run::{RouteDecision, Runner, StepResult};
 use crate::observe::ExecutedCommand;
 use crate::registry::CommandEntry;
-use crate::scripts::{ReadOnlyVariant, ScriptCall, ScriptOutput, FirstSlice};
+use crate::scripts::{FirstSlice, ReadOnlyVariant, ScriptCall, ScriptOutput};
 use crate::session::ParkReason;
 
 impl Runner<'_> {
@@ -30,7 +30,13 @@ impl Runner<'_> {
                 let time = self.timer.after(entry);
                 self.gateway.count_script(entry.number, &result, told);
                 self.gateway.track_script_reads(self.session, &keys);
-                self.gateway.after_command(&ExecutedCommand { session: self.session, entry, args, db, time });
+                self.gateway.after_command(&ExecutedCommand {
+                    session: self.session,
+                    entry,
+                    args,
+                    db,
+                    time,
+                });
                 let reply_start = output.len();
                 output.extend_from_slice(&reply);
                 apply_reply_mode(self.session, output, reply_start);
@@ -62,7 +68,9 @@ impl Runner<'_> {
             let first = parsed.prepared.map(|ready| ready.slot);
             match self.route_command(entry, &args, first, entry.command.writes()) {
                 RouteDecision::Reject(error) => return Some(self.reject(entry, &error, output)),
-                RouteDecision::Wait(ParkReason::Leader) => return Some(StepResult::ParkAndRetry(ParkReason::Leader)),
+                RouteDecision::Wait(ParkReason::Leader) => {
+                    return Some(StepResult::ParkAndRetry(ParkReason::Leader));
+                }
                 // No entries are applied while the script runs, so do not wait for the lease.
                 RouteDecision::Execute | RouteDecision::Wait(_) => {}
             }

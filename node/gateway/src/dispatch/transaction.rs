@@ -7,16 +7,16 @@ use quoris_resp::{Writer, encode_command, parse_i64};
 
 use super::chunk::ParsedCommand;
 use super::route::slot_of;
-use super::run::{Runner, StepResult, RouteDecision};
+use super::run::{RouteDecision, Runner, StepResult};
 use super::{OUTPUT_PAUSE_BYTES, apply_reply_mode};
+use crate::batch::{ItemKind, Request, spans_of};
 use crate::commands::config::{SETTING_COMMAND, as_replicated_write};
 use crate::flush;
-use crate::registry::{CommandEntry, Handler, Keys, NodeCx, MultiRole};
 use crate::node_error;
+use crate::registry::{CommandEntry, Handler, Keys, MultiRole, NodeCx};
 use crate::scripts::ReadOnlyVariant;
 use crate::session::ParkReason;
 use crate::transactions::{Conditions, Transaction, WatchedKey, may_touch, run_node};
-use crate::batch::{ItemKind, Request, spans_of};
 
 /// The result of checking watched keys or conditions at `EXEC`.
 enum WatchCheck {
@@ -65,7 +65,9 @@ impl Runner<'_> {
         };
         match decision {
             RouteDecision::Execute => {}
-            RouteDecision::Reject(error) => return self.reject_in_multi(Some(entry), &error, output),
+            RouteDecision::Reject(error) => {
+                return self.reject_in_multi(Some(entry), &error, output);
+            }
             RouteDecision::Wait(hold) => return StepResult::ParkAndRetry(hold),
         }
         let pauses_as_write = entry.pauses_as_write && as_read.is_none();
@@ -111,7 +113,8 @@ impl Runner<'_> {
             let mut bytes = Vec::new();
             encode_command(&mut bytes, words.iter().map(Vec::as_slice));
             let spans = spans_of(&bytes);
-            let number = self.gateway.registry.number_of(&words[0]).expect("the command is registered");
+            let number =
+                self.gateway.registry.number_of(&words[0]).expect("the command is registered");
             let args = Args::new(&bytes, &spans);
             let request = Request { args, encoded: None, number, db, prepared: None };
             transaction.push(&request, ItemKind::Write, None);
@@ -124,7 +127,8 @@ impl Runner<'_> {
         if entry.role == MultiRole::Select {
             let count = config.databases() as u16;
             let number = parse_i64(&args[1]).and_then(|number| u16::try_from(number).ok());
-            transaction.selected_db = number.filter(|number| *number < count).or(transaction.selected_db);
+            transaction.selected_db =
+                number.filter(|number| *number < count).or(transaction.selected_db);
         }
         self.gateway.shard.note_allocation(parsed.end - parsed.start);
         transaction.bytes() > self.gateway.query_bytes_max()
@@ -153,14 +157,33 @@ impl Runner<'_> {
     }
 
     /// Like `reject_in_multi`, for an unknown command or the wrong arity.
-    pub(super) fn reject_unknown_in_multi(&mut self, args: &Args<'_>, output: &mut Vec<u8>) -> StepResult {
+    pub(super) fn reject_unknown_in_multi(
+        &mut self,
+        args: &Args<'_>,
+        output: &mut Vec<u8>,
+    ) -> StepResult {
         let (error, number) = self.gateway.registry.lookup_error(args);
         let entry = number.map(|number| self.gateway.registry.entry(number));
         self.reject_in_multi(entry, &error, output)
     }
 
+    /// Discards the transaction and replies with `-EXECABORT`, naming `cause`.
+    fn reject(
+        &mut self,
+        entry: &CommandEntry,
+        cause: &quoris_engine::CommandError,
+        output: &mut Vec<u8>,
+    ) -> StepResult {
+        self.abort(Some(entry), &node_error::exec_aborted(cause), output)
+    }
+
     /// Discards the transaction and replies to `EXEC` with an error.
-    fn abort(&mut self, entry: Option<&CommandEntry>, error: &CommandError, output: &mut Vec<u8>) -> StepResult {
+    fn abort(
+        &mut self,
+        entry: Option<&CommandEntry>,
+        error: &CommandError,
+        output: &mut Vec<u8>,
+    ) -> StepResult {
         self.gateway.discard_transaction(self.session);
         if let Some(entry) = entry {
             self.gateway.stats.record_rejected(entry.number);
@@ -171,7 +194,12 @@ impl Runner<'_> {
     }
 
     /// EXEC after MULTI.
-    pub(super) fn exec(&mut self, entry: &CommandEntry, args: &Args<'_>, output: &mut Vec<u8>) -> StepResult {
+    pub(super) fn exec(
+        &mut self,
+        entry: &CommandEntry,
+        args: &Args<'_>,
+        output: &mut Vec<u8>,
+    ) -> StepResult {
         let queued = self.session.transaction.borrow();
         let transaction = queued.as_ref().expect("EXEC was preceded by MULTI");
         if transaction.is_aborted() {
@@ -183,17 +211,20 @@ impl Runner<'_> {
             return self.abort(None, &node_error::EXEC_ABORT, output);
         }
         let watches = self.session.watching.borrow().is_some();
-        let (writes, pauses_as_write) = (transaction.writes(), transaction.pauses_as_write);
-        let is_denyoom = transaction.is_denyoom;
+        let (writes, is_denyoom) = (transaction.writes(), transaction.is_denyoom);
+        let pauses_as_write = transaction.pauses_as_write;
         let conditions = match Conditions::parse(args, self.session.db.get()) {
             Ok(conditions) => conditions,
             Err(error) => {
                 drop(queued);
-                return self.abort(Some(entry), &node_error::exec_aborted(&error), output);
+                return self.reject(entry, &error, output);
             }
         };
-        let decision = match self.route_transaction(transaction, watches || !conditions.is_empty()) {
-            RouteDecision::Execute => self.route_conditions(&conditions, transaction.slot(), writes),
+        let decision = match self.route_transaction(transaction, watches || !conditions.is_empty())
+        {
+            RouteDecision::Execute => {
+                self.route_conditions(&conditions, transaction.slot(), writes)
+            }
             other => other,
         };
         let decision = match decision {
@@ -203,12 +234,11 @@ impl Runner<'_> {
         drop(queued);
         match decision {
             RouteDecision::Execute if is_denyoom && self.gateway.shard.is_out_of_memory() => {
-                let error = node_error::exec_aborted(&error::OUT_OF_MEMORY);
-                return self.abort(Some(entry), &error, output);
+                return self.reject(entry, &error::OUT_OF_MEMORY, output);
             }
             RouteDecision::Execute => {}
             RouteDecision::Reject(error) if error.code() == "READONLY" => {
-                return self.abort(Some(entry), &node_error::exec_aborted(&error), output);
+                return self.reject(entry, &error, output);
             }
             RouteDecision::Reject(error) => return self.abort(Some(entry), &error, output),
             RouteDecision::Wait(hold) => return StepResult::ParkAndRetry(hold),
@@ -241,16 +271,12 @@ impl Runner<'_> {
                 Ok((WatchCheck::Unchanged, expire)) => ends_batch |= writes && expire,
                 Ok((WatchCheck::Changed, _)) => return self.exec_changed(entry, output),
                 Ok((WatchCheck::Wait(hold), _)) => return StepResult::ParkAndRetry(hold),
-                Err(error) => {
-                    return self.abort(Some(entry), &node_error::exec_aborted(&error), output);
-                }
+                Err(error) => return self.reject(entry, &error, output),
             }
         }
         match self.admit_transaction() {
             RouteDecision::Execute => {}
-            RouteDecision::Reject(error) => {
-                return self.abort(Some(entry), &node_error::exec_aborted(&error), output);
-            }
+            RouteDecision::Reject(error) => return self.reject(entry, &error, output),
             RouteDecision::Wait(hold) => return StepResult::ParkAndRetry(hold),
         }
         let transaction = self.session.transaction.take().expect("the transaction is still queued");
@@ -275,7 +301,11 @@ impl Runner<'_> {
             flush::propose_batch_at(self.gateway, now_ms);
         }
         // Later commands must see the effect of node commands such as `SELECT`.
-        if ends_batch || transaction.has_node_command() { StepResult::ParkAfter(ParkReason::Batch) } else { StepResult::Next }
+        if ends_batch || transaction.has_node_command() {
+            StepResult::ParkAfter(ParkReason::Batch)
+        } else {
+            StepResult::Next
+        }
     }
 
     /// Checks whether any watched key has changed.
@@ -303,7 +333,8 @@ impl Runner<'_> {
 
     /// Whether a write that is open or in flight may change one of the keys.
     fn may_change(&self, keys: &[WatchedKey]) -> bool {
-        let (pending, open_batch) = (self.gateway.pending.borrow(), self.gateway.open_batch.borrow());
+        let (pending, open_batch) =
+            (self.gateway.pending.borrow(), self.gateway.open_batch.borrow());
         let mut in_flight = pending.batches().chain(std::iter::once(&*open_batch));
         let may_touch = |batch| may_touch(batch, &self.gateway.registry, keys);
         pending.has_in_doubt() || in_flight.any(may_touch)
@@ -351,7 +382,10 @@ impl Runner<'_> {
         if let Some(hold) = wait {
             // As with watched keys, aborting the transaction is always safe.
             let too_long = self.has_waited_too_long();
-            return Ok((if too_long { WatchCheck::Changed } else { WatchCheck::Wait(hold) }, false));
+            return Ok((
+                if too_long { WatchCheck::Changed } else { WatchCheck::Wait(hold) },
+                false,
+            ));
         }
         let (hold, expire) = conditions.evaluate(&engine, self.gateway.expiry_ms(now_ms))?;
         Ok((if hold { WatchCheck::Unchanged } else { WatchCheck::Changed }, expire))
@@ -403,7 +437,8 @@ impl Runner<'_> {
         if entry.has(Flags::INTERNAL) && entry.command.spec.name == SETTING_COMMAND {
             // The client sent CONFIG SET, so that is the permission it needs.
             let is_config_set = |entry: &&CommandEntry| entry.role == MultiRole::ConfigSet;
-            entry = registry.entries().iter().find(is_config_set).expect("CONFIG SET is registered");
+            entry =
+                registry.entries().iter().find(is_config_set).expect("CONFIG SET is registered");
         }
         self.gateway.denial_in_exec(self.session, entry, &request.args)
     }
@@ -417,7 +452,12 @@ impl Runner<'_> {
 
     /// Runs a session-only command that follows a pipelined write. Its reply is sent in order with
     /// the batch's.
-    pub(super) fn run_session_command(&mut self, entry: &CommandEntry, handler: Handler, args: Args<'_>) -> StepResult {
+    pub(super) fn run_session_command(
+        &mut self,
+        entry: &CommandEntry,
+        handler: Handler,
+        args: Args<'_>,
+    ) -> StepResult {
         if self.gateway.open_batch.borrow().is_full() {
             return StepResult::ParkAndRetry(ParkReason::Batch);
         }

@@ -25,8 +25,8 @@ use tokio::time::{Instant, sleep};
 use self::request::MigrateArgs;
 pub(crate) use self::target::{Dial, Target, dial};
 use crate::gateway::Gateway;
-use crate::registry::{NodeCommand, NodeCx, Outcome};
 use crate::node_error;
+use crate::registry::{NodeCommand, NodeCx, Outcome};
 
 pub(crate) const COMMANDS: &[NodeCommand] = &[MIGRATE];
 
@@ -69,9 +69,13 @@ const MIGRATE: NodeCommand = NodeCommand::new(
         ])
         .arity(-6)
         .categories(Categories::WRITE.or(Categories::DANGEROUS))
-        .differs("Reads continue during the transfer. Not allowed in transactions or scripts. The \
-         target must be Redis 7.2 or newer.")
-        .complexity("O(N) where N is the total size of the values, on both the source and the target."),
+        .differs(
+            "Reads continue during the transfer. Not allowed in transactions or scripts. The \
+         target must be Redis 7.2 or newer.",
+        )
+        .complexity(
+            "O(N) where N is the total size of the values, on both the source and the target.",
+        ),
     migrate,
 );
 

@@ -58,7 +58,12 @@ pub struct HotKeysTracker {
 }
 
 impl HotKeysTracker {
-    pub fn new(options: HotKeysOptions, since: Instant, since_ms: u64, cpu: CpuUse) -> HotKeysTracker {
+    pub fn new(
+        options: HotKeysOptions,
+        since: Instant,
+        since_ms: u64,
+        cpu: CpuUse,
+    ) -> HotKeysTracker {
         let none = ResourceUsage::default();
         let (all, selected, sampled) = (none, none, none);
         let (ended, seen, keys) = (None, 0, BTreeMap::new());
@@ -178,9 +183,11 @@ mod tests {
             ratio: 1,
             slots: None,
         };
-        let usage = |bytes_in| ResourceUsage { time: Duration::from_micros(1), bytes_in, bytes_out: 0 };
+        let usage =
+            |bytes_in| ResourceUsage { time: Duration::from_micros(1), bytes_in, bytes_out: 0 };
         let cpu = CpuUse::default();
-        let mut tracker = HotKeysTracker { seen: 0, ..HotKeysTracker::new(options, Instant::now(), 0, cpu) };
+        let mut tracker =
+            HotKeysTracker { seen: 0, ..HotKeysTracker::new(options, Instant::now(), 0, cpu) };
         for number in 0..50_000_u32 {
             tracker.add(&[&number.to_be_bytes()], usage(1));
             tracker.add(&[b"dear", b"too"], usage(10));

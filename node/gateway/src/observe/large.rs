@@ -34,7 +34,12 @@ impl LargeLog {
 impl Gateway {
     /// Adds a command to `log` with its request or reply size.
     #[cold]
-    pub(crate) fn log_large_command(&self, log: &LargeLog, bytes: usize, executed: &ExecutedCommand<'_>) {
+    pub(crate) fn log_large_command(
+        &self,
+        log: &LargeLog,
+        bytes: usize,
+        executed: &ExecutedCommand<'_>,
+    ) {
         if !executed.entry.has(Flags::SKIP_SLOWLOG) {
             log.log.borrow_mut().add(
                 executed,

@@ -31,7 +31,7 @@ use hotkeys::{HotKeys, HotKeysTracker};
 use large::LargeLog;
 use latency::Latency;
 use rate::Rates;
-use slots::{SlotStats, ResourceUsage};
+use slots::{ResourceUsage, SlotStats};
 use slowlog::CommandLog;
 use traces::Traces;
 
@@ -136,7 +136,8 @@ impl Instruments {
     fn refresh_flags(&self) {
         self.tracks_key_usage.set(self.slots.is_on() || self.hotkeys.is_on());
         self.wants_all.set(self.tracks_key_usage.get() || self.traces.has_parents());
-        let is_fine = self.slowlog_threshold.get() < Duration::from_micros(FINE_TIMING_THRESHOLD_US);
+        let is_fine =
+            self.slowlog_threshold.get() < Duration::from_micros(FINE_TIMING_THRESHOLD_US);
         self.times_each.set(is_fine || self.wants_all.get());
     }
 
@@ -147,7 +148,12 @@ impl Instruments {
 
     /// Attributes a command's cost to its slot and keys.
     #[cold]
-    pub(crate) fn record_key_usage(&self, entry: &CommandEntry, args: &Args<'_>, usage: ResourceUsage) {
+    pub(crate) fn record_key_usage(
+        &self,
+        entry: &CommandEntry,
+        args: &Args<'_>,
+        usage: ResourceUsage,
+    ) {
         if self.slots.is_on() {
             self.slots.add(entry, args, usage);
         }
@@ -267,16 +273,26 @@ impl Gateway {
 
     /// Shows a script to monitors before it runs, so that it precedes the commands that it calls.
     #[inline]
-    pub(crate) fn monitor_script(&self, session: &Session, entry: &CommandEntry, args: Args<'_>, db: u16) {
+    pub(crate) fn monitor_script(
+        &self,
+        session: &Session,
+        entry: &CommandEntry,
+        args: Args<'_>,
+        db: u16,
+    ) {
         if self.instruments.is_monitored.get() && entry.has(Flags::SKIP_MONITOR) {
-            self.show_to_monitors(&ExecutedCommand { session, entry, args, db, time: None }, Source::Client);
+            self.show_to_monitors(
+                &ExecutedCommand { session, entry, args, db, time: None },
+                Source::Client,
+            );
         }
     }
 
     /// Shows `EXEC` to monitors. It bypasses the normal execution path.
     pub(crate) fn monitor_exec(&self, session: &Session, entry: &CommandEntry, args: Args<'_>) {
         if self.instruments.is_monitored.get() {
-            let executed = ExecutedCommand { session, entry, args, db: session.db.get(), time: None };
+            let executed =
+                ExecutedCommand { session, entry, args, db: session.db.get(), time: None };
             self.show_to_monitors(&executed, Source::Client);
         }
     }
@@ -285,13 +301,19 @@ impl Gateway {
     pub(crate) fn record_command(&self, executed: &ExecutedCommand<'_>, source: Source) {
         let instruments = &self.instruments;
         let flags = executed.entry.command.spec.flags;
-        if instruments.is_monitored.get() && !flags.has(Flags::ADMIN) && !flags.has(Flags::SKIP_MONITOR)
+        if instruments.is_monitored.get()
+            && !flags.has(Flags::ADMIN)
+            && !flags.has(Flags::SKIP_MONITOR)
         {
             self.show_to_monitors(executed, source);
         }
         if let Some(time) = executed.time {
             if instruments.tracks_key_usage() && source == Source::Client {
-                instruments.record_key_usage(executed.entry, &executed.args, ResourceUsage { time, ..ResourceUsage::default() });
+                instruments.record_key_usage(
+                    executed.entry,
+                    &executed.args,
+                    ResourceUsage { time, ..ResourceUsage::default() },
+                );
             }
             self.record_duration(executed, time, source);
             self.trace(executed, time, source);
@@ -304,7 +326,9 @@ impl Gateway {
         if let (Some(waiter), Some(time)) = (wait.waiter(), executed.time)
             && time >= self.instruments.slow_threshold.get()
         {
-            waiter.with_original_args(|args| self.record_duration(&ExecutedCommand { args, ..*executed }, time, Source::Client));
+            waiter.with_original_args(|args| {
+                self.record_duration(&ExecutedCommand { args, ..*executed }, time, Source::Client)
+            });
         }
         if executed.session.tracks_reads.get() {
             self.track_read(executed);
@@ -316,7 +340,12 @@ impl Gateway {
         let flags = executed.entry.command.spec.flags;
         if time >= instruments.slowlog_threshold.get() && !flags.has(Flags::SKIP_SLOWLOG) {
             let now_ms = self.clock.unix_ms();
-            instruments.slowlog.borrow_mut().add(executed, source, time.as_micros() as u64, now_ms / 1000);
+            instruments.slowlog.borrow_mut().add(
+                executed,
+                source,
+                time.as_micros() as u64,
+                now_ms / 1000,
+            );
         }
         if time >= instruments.latency_threshold.get() {
             let event = if flags.has(Flags::FAST) { "fast-command" } else { "command" };

@@ -36,7 +36,13 @@ pub struct CommandLog {
 }
 
 impl CommandLog {
-    pub(crate) fn add(&mut self, executed: &ExecutedCommand<'_>, source: Source, amount: u64, at_s: u64) {
+    pub(crate) fn add(
+        &mut self,
+        executed: &ExecutedCommand<'_>,
+        source: Source,
+        amount: u64,
+        at_s: u64,
+    ) {
         let is_script = source == Source::Script;
         let entry = LoggedCommand {
             id: self.next_id,

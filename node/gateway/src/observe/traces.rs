@@ -23,11 +23,11 @@ use quoris_consensus::{LogPosition, Stage};
 use tokio::time::Instant;
 
 use super::{ExecutedCommand, Source};
+use crate::batch::{Batch, Item, ItemKind};
 use crate::gateway::Gateway;
 use crate::metrics::host_and_port;
 use crate::registry::CommandEntry;
 use crate::session::Session;
-use crate::batch::{Batch, Item, ItemKind};
 
 /// Minimum time between traces of slow commands, since a slow disk makes every command slow.
 const SLOW_TRACE_INTERVAL: Duration = Duration::from_millis(100);
@@ -210,7 +210,8 @@ impl Gateway {
             }
         }
         let others = sampled.or_else(|| {
-            (is_slow && chosen.is_empty() && self.instruments.traces.may_trace_slow(now)).then_some(0)
+            (is_slow && chosen.is_empty() && self.instruments.traces.may_trace_slow(now))
+                .then_some(0)
         });
         chosen.extend(others.map(|at| (&batch.items[at], None)));
         // A precomputed reply has no command to trace.
@@ -237,8 +238,10 @@ impl Gateway {
         index: u64,
     ) -> Vec<TraceStep> {
         let clock = (Instant::now(), self.clock.unix_us());
-        let step = |name, peer, (from, to)| TraceStep { name, peer, time_ns: span(clock, from, to) };
-        let stages = self.shard.try_group().map(|group| group.timeline().stages_of(index, proposed));
+        let step =
+            |name, peer, (from, to)| TraceStep { name, peer, time_ns: span(clock, from, to) };
+        let stages =
+            self.shard.try_group().map(|group| group.timeline().stages_of(index, proposed));
         let stages = stages.unwrap_or_default();
         let written = stages.get(&Stage::Written).copied().unwrap_or(proposed);
         let mut steps = vec![step("gather", None, (first, proposed))];
@@ -272,7 +275,12 @@ impl Gateway {
         }
     }
 
-    fn trace_of(&self, entry: &CommandEntry, time: (Instant, Instant), parent: Option<Parent>) -> Trace {
+    fn trace_of(
+        &self,
+        entry: &CommandEntry,
+        time: (Instant, Instant),
+        parent: Option<Parent>,
+    ) -> Trace {
         let clock = (Instant::now(), self.clock.unix_us());
         Trace {
             parent,

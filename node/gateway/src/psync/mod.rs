@@ -75,7 +75,8 @@ impl Gateway {
     /// Appends `bytes` to the backlog and sends them to all Redis replicas.
     pub(crate) fn feed_replicas(&self, stream_bytes: &[u8]) {
         let psync = &self.psync;
-        let term = self.shard.engine.borrow().replication_stream().map_or(0, ReplicationStream::term);
+        let term =
+            self.shard.engine.borrow().replication_stream().map_or(0, ReplicationStream::term);
         if psync.term.replace(term) != term {
             self.disconnect_online_replicas();
         }
@@ -84,7 +85,11 @@ impl Gateway {
         }
         psync.backlog.borrow_mut().push(stream_bytes);
         for session in &*psync.replicas.borrow() {
-            let buffered_bytes = session.replica_link.borrow_mut().as_mut().map(|link| link.buffer_if_syncing(stream_bytes));
+            let buffered_bytes = session
+                .replica_link
+                .borrow_mut()
+                .as_mut()
+                .map(|link| link.buffer_if_syncing(stream_bytes));
             match buffered_bytes {
                 Some(0) => self.reply(session, |reply| reply.raw(stream_bytes)),
                 Some(bytes) => enforce_output_limit(self, session, bytes + session.output_bytes()),
@@ -99,7 +104,8 @@ impl Gateway {
     #[cold]
     fn disconnect_online_replicas(&self) {
         self.psync.replicas.borrow_mut().retain(|session| {
-            let can_resume = session.replica_link.borrow().as_deref().is_some_and(ReplicaLink::expects_acks);
+            let can_resume =
+                session.replica_link.borrow().as_deref().is_some_and(ReplicaLink::expects_acks);
             if can_resume {
                 session.kill();
             }
@@ -119,7 +125,9 @@ impl Gateway {
         *psync.backlog.borrow_mut() =
             end.map_or_else(Backlog::default, |end| Backlog::new(self.backlog_bytes(), end));
         psync.checkpoints.take();
-        psync.term.set(self.shard.engine.borrow().replication_stream().map_or(0, ReplicationStream::term));
+        psync.term.set(
+            self.shard.engine.borrow().replication_stream().map_or(0, ReplicationStream::term),
+        );
         self.update_message_forwarding();
     }
 

@@ -45,7 +45,8 @@ pub(super) struct PendingSync {
 impl PendingSync {
     fn is_rdb_only(&self) -> bool {
         let session = self.session.upgrade();
-        session.is_some_and(|it| it.replica_link.borrow().as_ref().is_some_and(|link| link.rdb_only))
+        session
+            .is_some_and(|it| it.replica_link.borrow().as_ref().is_some_and(|link| link.rdb_only))
     }
 }
 
@@ -84,7 +85,11 @@ pub(super) async fn resync(
         match gateway.replication_stream().map(|stream| stream.resync_status(&id, received)) {
             Some(ResyncStatus::Resumable(id)) => {
                 let Some(rest) = gateway.psync.backlog.borrow().read_from(received) else { break };
-                tracing::info!(client = session.id, backlog_bytes = rest.len(), "accepted a partial resync");
+                tracing::info!(
+                    client = session.id,
+                    backlog_bytes = rest.len(),
+                    "accepted a partial resync"
+                );
                 gateway.reply(&session, |reply| {
                     reply.simple(&format!("CONTINUE {id}"));
                     reply.raw(&rest);
@@ -93,7 +98,9 @@ pub(super) async fn resync(
                 return Ok(());
             }
             // This node has not yet applied entries that the replica got from another node.
-            Some(ResyncStatus::Ahead) if started.elapsed() < SYNC_WAIT => sleep(POLL_INTERVAL).await,
+            Some(ResyncStatus::Ahead) if started.elapsed() < SYNC_WAIT => {
+                sleep(POLL_INTERVAL).await
+            }
             Some(ResyncStatus::Ahead)
                 if gateway.shard.try_group().is_none_or(|it| it.leader().is_none()) =>
             {
@@ -117,7 +124,11 @@ pub(super) async fn full_resync(gateway: Rc<Gateway>, session: Rc<Session>) -> R
         sleep(POLL_INTERVAL).await;
     }
     let (sender, mut receiver) = oneshot::channel();
-    gateway.psync.waiting.borrow_mut().push(PendingSync { session: Rc::downgrade(&session), snapshot: sender });
+    gateway
+        .psync
+        .waiting
+        .borrow_mut()
+        .push(PendingSync { session: Rc::downgrade(&session), snapshot: sender });
     if !gateway.psync.is_snapshotting.replace(true) {
         tokio::task::spawn_local(take_snapshots(Rc::clone(&gateway)));
     }
@@ -145,12 +156,18 @@ pub(super) async fn full_resync(gateway: Rc<Gateway>, session: Rc<Session>) -> R
     let buffered = {
         let mut link = session.replica_link.borrow_mut();
         let link = link.as_mut().ok_or(FAILED)?;
-        let ReplicaState::FullSync { buffered: held } = std::mem::replace(&mut link.state, ReplicaState::Online) else {
+        let ReplicaState::FullSync { buffered: held } =
+            std::mem::replace(&mut link.state, ReplicaState::Online)
+        else {
             return Err(FAILED);
         };
         held
     };
-    tracing::info!(client = session.id, buffered_bytes = buffered.len(), "sent the snapshot for a full resync");
+    tracing::info!(
+        client = session.id,
+        buffered_bytes = buffered.len(),
+        "sent the snapshot for a full resync"
+    );
     gateway.reply(&session, |reply| {
         reply.raw(&copied.trailing_commands);
         reply.raw(&buffered);
@@ -166,7 +183,7 @@ async fn send(gateway: &Gateway, session: &Rc<Session>, copied: &ResyncSnapshot)
     while position < len {
         let chunk = group.read_snapshot(copied.file.clone(), position, CHUNK_BYTES).await;
         let chunk = chunk.map_err(|error| {
-            tracing::error!(error = %error, "failed to read the snapshot for a full resync");
+            tracing::error!(%error, "failed to read the snapshot for a full resync");
             session.kill();
             FAILED
         })?;
@@ -225,7 +242,9 @@ async fn take_snapshots(gateway: Rc<Gateway>) {
                 let snapshot = SyncSnapshot { copied: Rc::new(copied), stream };
                 waiting.into_iter().for_each(|one| drop(one.snapshot.send(snapshot.clone())));
             }
-            Err(error) => tracing::error!(error = %error, "failed to create the snapshot for a full resync"),
+            Err(error) => {
+                tracing::error!(%error, "failed to create the snapshot for a full resync")
+            }
         }
     }
     gateway.psync.is_snapshotting.set(false);

@@ -94,7 +94,8 @@ impl Hub {
         let announced = self.interest.broadcast(kind, &new_names, true);
         for name in names {
             let subscribers = table.entry(Rc::clone(name)).or_default();
-            subscribers.number = if subscribers.number == 0 { announced } else { subscribers.number };
+            subscribers.number =
+                if subscribers.number == 0 { announced } else { subscribers.number };
             number = number.max(subscribers.number);
             subscribers.pending += 1;
         }
@@ -266,7 +267,8 @@ impl Hub {
     pub(crate) fn names(&self, kind: Kind, pattern: Option<&[u8]>) -> Vec<Rc<[u8]>> {
         let table = self.tables[kind as usize].borrow();
         let subscribed = table.iter().filter(|(_, subscribers)| !subscribers.clients.is_empty());
-        let wanted = subscribed.filter(|(name, _)| pattern.is_none_or(|pattern| pattern_matches(pattern, name)));
+        let wanted = subscribed
+            .filter(|(name, _)| pattern.is_none_or(|pattern| pattern_matches(pattern, name)));
         wanted.map(|(name, _)| Rc::clone(name)).collect()
     }
 
@@ -284,7 +286,10 @@ impl Hub {
     }
 
     pub(crate) fn subscriber_count(&self, kind: Kind, name: &[u8]) -> usize {
-        self.tables[kind as usize].borrow().get(name).map_or(0, |subscribers| subscribers.clients.len())
+        self.tables[kind as usize]
+            .borrow()
+            .get(name)
+            .map_or(0, |subscribers| subscribers.clients.len())
     }
 
     /// Unsubscribes clients from shard channels whose slots have migrated. The confirmation prompts
@@ -299,7 +304,8 @@ impl Hub {
                 continue;
             }
             let table = self.tables[Kind::Shard as usize].borrow();
-            let clients = table.get(&name).map(|subscribers| subscribers.clients.clone()).unwrap_or_default();
+            let clients =
+                table.get(&name).map(|subscribers| subscribers.clients.clone()).unwrap_or_default();
             drop(table);
             for session in clients.values() {
                 gateway.reply(session, |reply| {

@@ -3,13 +3,13 @@
 use std::cell::{Cell, RefCell};
 use std::rc::{Rc, Weak};
 
-use quoris_proto::messages as wire;
-use quoris_proto::messages::change::Kind as WireKind;
+use quoris_proto::pubsub as wire;
+use quoris_proto::pubsub::change::Kind as WireKind;
 use tokio::sync::{Notify, mpsc};
 use tokio::time::timeout;
 use tokio_stream::wrappers::ReceiverStream;
 
-use super::{Hub, Kind, ACK_TIMEOUT};
+use super::{ACK_TIMEOUT, Hub, Kind};
 use crate::gateway::Gateway;
 
 /// Limit on the names in one message.
@@ -67,10 +67,10 @@ impl Hub {
         &self,
         gateway: &Rc<Gateway>,
     ) -> (StreamRegistration, ReceiverStream<wire::Interest>) {
-        let mut wanted = Vec::new();
-        self.each_wanted(|kind, name| wanted.push(change(kind, name, true)));
+        let mut subscribed = Vec::new();
+        self.each_wanted(|kind, name| subscribed.push(change(kind, name, true)));
         let number = self.interest.number.get();
-        let parts = wanted.chunks(NAMES_MAX).map(<[wire::Change]>::to_vec);
+        let parts = subscribed.chunks(NAMES_MAX).map(<[wire::Change]>::to_vec);
         let parts = parts.map(|changes| wire::Interest { number: 0, complete: false, changes });
         let last = wire::Interest { number, complete: true, changes: Vec::new() };
         let parts: Vec<_> = parts.chain([last]).collect();
@@ -101,10 +101,10 @@ impl Interest {
 
     /// Announces that `names` gained their first subscriber or lost their last. Returns the
     /// update's sequence number.
-    pub(super) fn broadcast(&self, kind: Kind, names: &[Rc<[u8]>], wanted: bool) -> u64 {
+    pub(super) fn broadcast(&self, kind: Kind, names: &[Rc<[u8]>], subscribed: bool) -> u64 {
         for names in names.chunks(NAMES_MAX) {
             self.number.set(self.number.get() + 1);
-            let change = |name: &Rc<[u8]>| change(kind, name, wanted);
+            let change = |name: &Rc<[u8]>| change(kind, name, subscribed);
             let mut streams = self.streams.borrow_mut();
             if streams.is_empty() {
                 continue;
@@ -137,7 +137,7 @@ impl Interest {
     }
 }
 
-fn change(kind: Kind, name: &[u8], wanted: bool) -> wire::Change {
+fn change(kind: Kind, name: &[u8], subscribed: bool) -> wire::Change {
     let name = bytes::Bytes::copy_from_slice(name);
-    wire::Change { kind: wire_kind(kind).into(), name, wanted }
+    wire::Change { kind: wire_kind(kind).into(), name, subscribed }
 }

@@ -32,7 +32,8 @@ impl<'a> Message<'a> {
     fn encoded(&mut self, protocol: Protocol) -> &[u8] {
         let encoded = &mut self.encodings[protocol as usize];
         if encoded.is_empty() {
-            let bytes: usize = self.elements.iter().map(|element| element.len() + FRAMING_BYTES_MAX).sum();
+            let bytes: usize =
+                self.elements.iter().map(|element| element.len() + FRAMING_BYTES_MAX).sum();
             encoded.reserve(bytes + FRAMING_BYTES_MAX);
             let mut writer = Writer::new(encoded, protocol);
             writer.push(self.elements.len());
@@ -53,7 +54,9 @@ impl<'a> Message<'a> {
         }
         let encoded = self.encoded(session.protocol.get());
         match publisher {
-            Some(publisher) if publisher.id == session.id => publisher.messages.extend_from_slice(encoded),
+            Some(publisher) if publisher.id == session.id => {
+                publisher.messages.extend_from_slice(encoded)
+            }
             _ => {
                 if !session.append_raw(encoded) {
                     let mut output = gateway.take_buffer();

@@ -5,8 +5,8 @@ use std::collections::{BTreeSet, VecDeque};
 use std::task::{Context, Poll, Waker};
 
 use quoris_consensus::RaftId;
-use quoris_proto::messages as wire;
-use quoris_proto::messages::change::Kind as WireKind;
+use quoris_proto::pubsub as wire;
+use quoris_proto::pubsub::change::Kind as WireKind;
 
 use super::{Kind, pattern_matches};
 
@@ -111,7 +111,7 @@ impl Peer {
                 Err(_) => continue,
             };
             let names = &mut wants.names[kind as usize];
-            if change.wanted {
+            if change.subscribed {
                 names.insert(change.name[..].into());
             } else {
                 names.remove(&change.name[..]);
@@ -148,12 +148,12 @@ impl Peer {
         &self,
         stream: u64,
         cx: &mut Context<'_>,
-    ) -> Poll<Option<wire::Parcel>> {
+    ) -> Poll<Option<wire::PublishBatch>> {
         let queue = &mut *self.queue.borrow_mut();
         if queue.stream != stream {
             return Poll::Ready(None);
         }
-        let mut batch = wire::Parcel::default();
+        let mut batch = wire::PublishBatch::default();
         let mut bytes = 0;
         while bytes < BATCH_BYTES
             && let Some(publication) = queue.take_first()
@@ -170,7 +170,7 @@ impl Peer {
             let (peer, dropped) = (self.id, std::mem::take(&mut queue.dropped));
             tracing::warn!(peer = %format_args!("{peer:016x}"), dropped, "dropped pub/sub messages for a slow node");
         }
-        batch.heard = ack.unwrap_or_default();
+        batch.acked_interest = ack.unwrap_or_default();
         Poll::Ready(Some(batch))
     }
 }
@@ -184,14 +184,14 @@ mod tests {
         wire::Publication { channel, payload, sharded: false }
     }
 
-    fn change(kind: WireKind, name: &str, wanted: bool) -> wire::Change {
-        wire::Change { kind: kind.into(), name: name.to_owned().into(), wanted }
+    fn change(kind: WireKind, name: &str, subscribed: bool) -> wire::Change {
+        wire::Change { kind: kind.into(), name: name.to_owned().into(), subscribed }
     }
 
-    fn next_batch(peer: &Peer, stream: u64) -> Option<wire::Parcel> {
+    fn next_batch(peer: &Peer, stream: u64) -> Option<wire::PublishBatch> {
         match peer.poll_batch(stream, &mut Context::from_waker(Waker::noop())) {
             Poll::Ready(batch) => batch,
-            Poll::Pending => Some(wire::Parcel::default()),
+            Poll::Pending => Some(wire::PublishBatch::default()),
         }
     }
 
@@ -223,13 +223,13 @@ mod tests {
         let peer = Peer::new(7);
         let old = peer.begin_stream();
         peer.apply_interest(wire::Interest { number: 5, complete: true, changes: Vec::new() });
-        assert_eq!(next_batch(&peer, old).map(|batch| batch.heard), Some(5));
+        assert_eq!(next_batch(&peer, old).map(|batch| batch.acked_interest), Some(5));
         let new = peer.begin_stream();
         peer.push(publication("a", "1"));
         assert_eq!(next_batch(&peer, old), None);
         let batch = next_batch(&peer, new).expect("the stream is open");
         assert_eq!(batch.publications, [publication("a", "1")]);
-        assert_eq!(batch.heard, 0);
+        assert_eq!(batch.acked_interest, 0);
     }
 
     #[test]
@@ -243,6 +243,6 @@ mod tests {
         let batch = next_batch(&peer, stream).expect("the stream is open");
         let channels: Vec<_> = batch.publications.iter().map(|one| &one.channel[..]).collect();
         assert_eq!(channels, [b"c"]);
-        assert_eq!(next_batch(&peer, stream), Some(wire::Parcel::default()));
+        assert_eq!(next_batch(&peer, stream), Some(wire::PublishBatch::default()));
     }
 }

@@ -9,7 +9,7 @@ use futures::StreamExt as _;
 use futures::stream;
 use quoris_cluster::Cluster;
 use quoris_consensus::{InterestStream, PubSubHandler, PublishStream, RaftId};
-use quoris_proto::messages as wire;
+use quoris_proto::pubsub as wire;
 use send_wrapper::SendWrapper;
 use tokio::sync::mpsc;
 use tokio::task::{AbortHandle, JoinSet};
@@ -91,9 +91,9 @@ fn reconcile_peers(
     for (id, is_same_shard) in others {
         let peer = peers.entry(id).or_insert_with(|| Rc::new(Peer::new(id)));
         peer.is_same_shard.set(is_same_shard);
-        outgoing
-            .entry(id)
-            .or_insert_with(|| streams.spawn_local(maintain_stream(Rc::clone(gateway), Rc::clone(peer))));
+        outgoing.entry(id).or_insert_with(|| {
+            streams.spawn_local(maintain_stream(Rc::clone(gateway), Rc::clone(peer)))
+        });
     }
 }
 
@@ -107,7 +107,9 @@ async fn maintain_stream(gateway: Rc<Gateway>, peer: Rc<Peer>) {
                 backoff.reset();
                 tracing::debug!(peer = %format_args!("{:016x}", peer.id), "pub/sub stream ended");
             }
-            Err(error) => tracing::debug!(%error, "failed to open the pub/sub stream to {:016x}", peer.id),
+            Err(error) => {
+                tracing::debug!(%error, "failed to open the pub/sub stream to {:016x}", peer.id)
+            }
         }
         peer.on_disconnect();
         sleep(backoff.next_delay()).await;
@@ -126,10 +128,14 @@ async fn run_stream(gateway: &Gateway, peer: &Rc<Peer>, stream: u64) -> std::io:
 }
 
 /// Delivers another node's messages to local subscribers until its stream ends.
-async fn receive(gateway: Weak<Gateway>, registration: StreamRegistration, mut batches: PublishStream) {
+async fn receive(
+    gateway: Weak<Gateway>,
+    registration: StreamRegistration,
+    mut batches: PublishStream,
+) {
     let mut sent = 0;
     while let Some(batch) = batches.next().await {
-        registration.record_ack(batch.heard);
+        registration.record_ack(batch.acked_interest);
         for wire::Publication { channel, payload, sharded } in batch.publications {
             let Some(gateway) = gateway.upgrade() else { return };
             let kind = if sharded { Kind::Shard } else { Kind::Channel };

@@ -14,7 +14,7 @@ use quoris_engine::{Args, Command, CommandTable, Run};
 
 use self::declare::Handlers;
 pub use self::declare::{Handler, NodeCommand, NodeCx, Outcome, Subcommands, declarations};
-pub(crate) use self::renamed::{ResolvedName, Renamed};
+pub(crate) use self::renamed::{Renamed, ResolvedName};
 use crate::scripts::{NODE_SUBCOMMANDS, NodeSubcommand};
 
 /// The key positions of a command, precomputed for routing.
@@ -158,7 +158,11 @@ impl Registry {
         let mut entries = Vec::new();
         all.iter().for_each(|(command, handlers)| add(&mut entries, command, *handlers));
         let catalogue = Rc::new(CommandCatalog::new(commands));
-        assert_eq!(catalogue.len(), entries.len(), "the catalog and the registry number commands alike");
+        assert_eq!(
+            catalogue.len(),
+            entries.len(),
+            "the catalog and the registry number commands alike"
+        );
         Registry { catalogue, entries, last: Cell::new((0, 0)), renamed: Renamed::default() }
     }
 
@@ -188,7 +192,10 @@ impl Registry {
 
     /// Returns Redis's error for a request that [`Registry::find`] rejected, and the command to
     /// count it against.
-    pub(crate) fn lookup_error(&self, args: &Args<'_>) -> (quoris_engine::CommandError, Option<u16>) {
+    pub(crate) fn lookup_error(
+        &self,
+        args: &Args<'_>,
+    ) -> (quoris_engine::CommandError, Option<u16>) {
         match self.table().check(args) {
             _ if self.renamed.resolve(&args[0]) == ResolvedName::Removed => (unknown(args), None),
             Err(error) => (error, self.catalogue.number_of(&args[0])),
@@ -224,7 +231,11 @@ impl Registry {
 }
 
 /// Appends the entry for a command, or those for its subcommands.
-fn add(entries: &mut Vec<CommandEntry>, command: &'static Command, handlers: Option<&'static Handlers>) {
+fn add(
+    entries: &mut Vec<CommandEntry>,
+    command: &'static Command,
+    handlers: Option<&'static Handlers>,
+) {
     let mut push = |command, container, handler| {
         entries.push(entry(entries.len() as u16, command, container, handler));
     };
@@ -254,7 +265,8 @@ fn add(entries: &mut Vec<CommandEntry>, command: &'static Command, handlers: Opt
 
 /// Returns the node's handler for a subcommand of an engine container, if it has one.
 fn node_handler_for(container: &Command, sub: &Command) -> Option<Handler> {
-    let named = |(of, name, _): &&NodeSubcommand| *of == container.spec.name && *name == sub.spec.name;
+    let named =
+        |(of, name, _): &&NodeSubcommand| *of == container.spec.name && *name == sub.spec.name;
     NODE_SUBCOMMANDS.iter().find(named).map(|(.., handler)| *handler)
 }
 
@@ -284,7 +296,8 @@ fn entry(
     let role = MultiRole::of(command, container);
     let handler = handler.or_else(|| crate::functions::handler(container, spec.name));
     let (keys, as_read) = (keys_of(spec), read_only_variant(container, spec.name));
-    let (pauses_as_write, revision) = (is_paused_as_write(command, container), spec.min_engine_version);
+    let (pauses_as_write, revision) =
+        (is_paused_as_write(command, container), spec.min_engine_version);
     let needs_budget = !matches!(spec.growth, Growth::Proportional);
     CommandEntry {
         number,

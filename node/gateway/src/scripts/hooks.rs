@@ -8,7 +8,7 @@ use std::cell::{Cell, RefCell};
 use std::rc::{Rc, Weak};
 use std::time::Duration;
 
-use quoris_engine::scripting::{ScriptHooks, MEMORY_LIMIT_MAX, rejections};
+use quoris_engine::scripting::{MEMORY_LIMIT_MAX, ScriptHooks, rejections};
 use quoris_engine::spec::Flags;
 use quoris_engine::{Args, CommandError, Result, Run};
 use quoris_resp::Writer;
@@ -16,9 +16,9 @@ use quoris_shard::Shard;
 use tokio::time::Instant;
 
 use crate::gateway::Gateway;
+use crate::node_error;
 use crate::observe::{ExecutedCommand, Source};
 use crate::registry::{NodeCx, Outcome};
-use crate::node_error;
 use crate::session::Session;
 
 /// Number of cheap calls that share one measurement.

@@ -3,8 +3,8 @@
 use quoris_engine::{Args, CommandError, Result};
 use quoris_resp::Writer;
 
-use crate::registry::{Handler, NodeCx, Outcome};
 use crate::node_error;
+use crate::registry::{Handler, NodeCx, Outcome};
 
 /// Container name, subcommand name and handler.
 pub(crate) type NodeSubcommand = (&'static str, &'static str, Handler);

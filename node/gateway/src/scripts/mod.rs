@@ -29,16 +29,16 @@ use std::time::Duration;
 
 use quoris_engine::acl::CommandCatalog;
 use quoris_engine::{CommandError, Engine};
-use quoris_script::{LuaHost, FiberControl};
+use quoris_script::{FiberControl, LuaHost};
 use quoris_shard::Shard;
 use tokio::time::Instant;
 
 pub(crate) use self::hooks::{NodeScriptHooks, ScriptReplyInfo};
 pub(crate) use self::kill::{NODE_SUBCOMMANDS, NodeSubcommand};
-pub(crate) use self::run::{ReadOnlyVariant, ScriptCall, ScriptOutput, FirstSlice};
+pub(crate) use self::run::{FirstSlice, ReadOnlyVariant, ScriptCall, ScriptOutput};
 use crate::gateway::Gateway;
-use crate::registry::Registry;
 use crate::node_error;
+use crate::registry::Registry;
 
 /// How long a script runs before it yields.
 const SLICE: Duration = Duration::from_millis(5);

@@ -12,9 +12,9 @@ use tokio::time::Instant;
 use super::ScriptReplyInfo;
 use crate::dispatch::apply_reply_mode;
 use crate::gateway::Gateway;
+use crate::node_error;
 use crate::observe::ExecutedCommand;
 use crate::registry::CommandEntry;
-use crate::node_error;
 use crate::session::Session;
 
 /// The read-only variant of a scripting command, and why it is used.
@@ -34,7 +34,12 @@ pub(crate) struct ScriptCall {
 }
 
 impl ScriptCall {
-    pub(crate) fn new(args: &Args<'_>, entry: &CommandEntry, as_read: ReadOnlyVariant, at: ReadParams) -> Self {
+    pub(crate) fn new(
+        args: &Args<'_>,
+        entry: &CommandEntry,
+        as_read: ReadOnlyVariant,
+        at: ReadParams,
+    ) -> Self {
         let (mut bytes, mut spans) = (Vec::new(), Vec::new());
         for word in args.from(0) {
             spans.push(Span { start: bytes.len() as u32, len: word.len() as u32 });
@@ -102,7 +107,8 @@ impl Gateway {
             Err(error) => {
                 let text = format!("ERR failed to allocate the script's stack: {error}");
                 let result = Err(CommandError::text(text));
-                let (reply, keys, reply_info) = (Vec::new(), Vec::new(), ScriptReplyInfo::default());
+                let (reply, keys, reply_info) =
+                    (Vec::new(), Vec::new(), ScriptReplyInfo::default());
                 return FirstSlice::Finished(ScriptOutput { reply, result, reply_info, keys });
             }
         };
@@ -204,7 +210,13 @@ async fn finish(
     let (entry, time) = (gateway.registry.entry(call.number), began.elapsed());
     gateway.stats.record_calls(call.number, 1, time);
     gateway.count_script(call.number, &result, told);
-    let executed = ExecutedCommand { session: &session, entry, args: call.args(), db: call.at.db, time: Some(time) };
+    let executed = ExecutedCommand {
+        session: &session,
+        entry,
+        args: call.args(),
+        db: call.at.db,
+        time: Some(time),
+    };
     gateway.after_command(&executed);
     apply_reply_mode(&session, &mut reply, 0);
     if !reply.is_empty() {

@@ -25,11 +25,11 @@ use std::collections::VecDeque;
 use quoris_engine::effects::Effect;
 use quoris_engine::{KeyState, Run};
 
-pub(crate) use self::client::{Mode, Options, ClientTracking};
+pub(crate) use self::client::{ClientTracking, Mode, Options};
 use self::prefixes::Prefixes;
 use self::send::Invalidation;
 use self::table::Table;
-use crate::gateway::{KeyEventConsumer, Gateway};
+use crate::gateway::{Gateway, KeyEventConsumer};
 use crate::observe::ExecutedCommand;
 use crate::session::{CloseState, Session};
 
@@ -142,7 +142,8 @@ impl Gateway {
         let Some(track) = &mut *slot else { return };
         let caches = track.caches();
         // `CLIENT CACHING` before `MULTI` applies to the whole transaction.
-        track.has_caching_override &= executed.session.is_in_multi() || executed.session.in_exec.get();
+        track.has_caching_override &=
+            executed.session.is_in_multi() || executed.session.in_exec.get();
         drop(slot);
         // For scripts, the keys actually read are tracked instead of the declared ones.
         let names_keys = executed.entry.as_read.is_none();
@@ -191,8 +192,11 @@ impl Gateway {
         executed.entry.each_key(&executed.args, |word| {
             let key = executed.args.get(word);
             // The engine is borrowed while an entry is applied, so the key cannot be checked.
-            let state =
-                self.shard.engine.try_borrow().map(|engine| engine.key_state(executed.db, key, now_ms));
+            let state = self
+                .shard
+                .engine
+                .try_borrow()
+                .map(|engine| engine.key_state(executed.db, key, now_ms));
             if matches!(state, Ok(KeyState::Expired)) {
                 let readers = self.tracking.table.borrow_mut().take(key);
                 self.invalidate_key(key, &readers.unwrap_or_default(), None);

@@ -29,7 +29,11 @@ impl Invalidation<'_> {
 }
 
 /// Sends an invalidation to a client or to its redirect target.
-pub(super) fn invalidate(gateway: &Gateway, session: &Rc<Session>, invalidation: &Invalidation<'_>) {
+pub(super) fn invalidate(
+    gateway: &Gateway,
+    session: &Rc<Session>,
+    invalidation: &Invalidation<'_>,
+) {
     let redirect = session.tracking.borrow().as_ref().map_or(0, |track| track.redirect);
     if redirect == 0 {
         // RESP2 has no push messages, so it needs a redirect.
@@ -38,10 +42,13 @@ pub(super) fn invalidate(gateway: &Gateway, session: &Rc<Session>, invalidation:
         }
         return;
     }
-    let other = gateway.sessions.get(redirect).filter(|other| other.close_state() != CloseState::Now);
+    let other =
+        gateway.sessions.get(redirect).filter(|other| other.close_state() != CloseState::Now);
     match other {
         None => report_broken_redirect(gateway, session, redirect),
-        Some(other) if other.protocol.get() == Protocol::Resp3 => push(gateway, &other, invalidation),
+        Some(other) if other.protocol.get() == Protocol::Resp3 => {
+            push(gateway, &other, invalidation)
+        }
         Some(other) if other.is_subscriber.get() => gateway.reply(&other, |reply| {
             reply.push(3);
             reply.bulk(b"message");

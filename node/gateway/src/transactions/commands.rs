@@ -6,8 +6,8 @@ use quoris_engine::{Args, Result};
 use quoris_resp::Writer;
 
 use super::conditions::CONDITIONS;
-use crate::registry::{NodeCommand, NodeCx, Outcome};
 use crate::node_error;
+use crate::registry::{NodeCommand, NodeCx, Outcome};
 
 pub(crate) const COMMANDS: &[NodeCommand] = &[DISCARD, EXEC, MULTI, UNWATCH, WATCH];
 
@@ -39,17 +39,21 @@ const MULTI: NodeCommand = NodeCommand::new(
 
 /// UNWATCH
 const UNWATCH: NodeCommand = NodeCommand::new(
-    Spec::new("unwatch", Group::Transactions, "2.2.0", "Stops watching all keys.")
-        .flags(FAST),
+    Spec::new("unwatch", Group::Transactions, "2.2.0", "Stops watching all keys.").flags(FAST),
     unwatch,
 );
 
 /// WATCH key [key ...]
 const WATCH: NodeCommand = NodeCommand::new(
-    Spec::new("watch", Group::Transactions, "2.2.0", "Aborts the next transaction if one of the keys changes.")
-        .args(&[key("key").multiple().access(KeyAccess::PEEK)])
-        .complexity("O(1) for every key.")
-        .flags(FAST),
+    Spec::new(
+        "watch",
+        Group::Transactions,
+        "2.2.0",
+        "Aborts the next transaction if one of the keys changes.",
+    )
+    .args(&[key("key").multiple().access(KeyAccess::PEEK)])
+    .complexity("O(1) for every key.")
+    .flags(FAST),
     watch,
 );
 

@@ -43,4 +43,4 @@ pub(crate) use self::commands::COMMANDS;
 pub(crate) use self::conditions::Conditions;
 pub(crate) use self::node_command::run_node;
 pub(crate) use self::queue::Transaction;
-pub(crate) use self::watch::{WatchedKey, Watches, WatchState, may_touch};
+pub(crate) use self::watch::{WatchState, WatchedKey, Watches, may_touch};

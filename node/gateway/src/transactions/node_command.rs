@@ -6,8 +6,8 @@ use quoris_engine::Args;
 use quoris_resp::Writer;
 
 use crate::gateway::Gateway;
-use crate::registry::{CommandEntry, NodeCx, Outcome};
 use crate::node_error;
+use crate::registry::{CommandEntry, NodeCx, Outcome};
 use crate::session::Session;
 
 /// Runs the command and appends its reply. The engine must not be borrowed.

@@ -7,7 +7,10 @@ use crate::batch::{ItemKind, Request, spans_of};
 
 /// The commands between `MULTI` and `EXEC`.
 #[derive(Default)]
-#[expect(clippy::struct_excessive_bools, reason = "each is an independent property of the commands")]
+#[expect(
+    clippy::struct_excessive_bools,
+    reason = "each is an independent property of the commands"
+)]
 pub(crate) struct Transaction {
     bytes: Vec<u8>,
     spans: Vec<Span>,

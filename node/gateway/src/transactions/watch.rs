@@ -6,10 +6,10 @@ use std::rc::Rc;
 
 use quoris_engine::{Engine, KeyState, Slot};
 
-use crate::gateway::{KeyEventConsumer, Gateway};
+use crate::batch::Batch;
+use crate::gateway::{Gateway, KeyEventConsumer};
 use crate::registry::{Keys, Registry};
 use crate::session::Session;
-use crate::batch::Batch;
 
 /// The watchers of each key.
 #[derive(Default)]

@@ -66,13 +66,14 @@ pub(super) async fn follow(gateway: &Gateway, host: &str, port: u16) {
         upstream.link.set(Some(MasterLink::Down));
         let (ReplicationError::Transient(error) | ReplicationError::Fatal(error)) = &failure;
         let error = error.replace(char::is_control, " ");
-        let is_new_error = upstream.last_error.replace(Some(error.clone())).as_ref() != Some(&error);
+        let is_new_error =
+            upstream.last_error.replace(Some(error.clone())).as_ref() != Some(&error);
         if matches!(failure, ReplicationError::Fatal(_)) {
-            tracing::error!(master = %address, error = %error, "replication stopped");
+            tracing::error!(master = %address, %error, "replication stopped");
             return;
         }
         if is_new_error {
-            tracing::warn!(master = %address, error = %error, "replication link failed; retrying");
+            tracing::warn!(master = %address, %error, "replication link failed; retrying");
         }
         sleep(backoff.next_delay()).await;
     }
@@ -89,7 +90,8 @@ async fn replicate(
         (&known.replid, (received + 1).to_string())
     });
     let reply = master.call(&["PSYNC", replid, &next]).await?;
-    let unexpected = || ReplicationError::Transient(format!("unexpected reply to PSYNC: {reply:?}"));
+    let unexpected =
+        || ReplicationError::Transient(format!("unexpected reply to PSYNC: {reply:?}"));
     match (&reply.split(' ').collect::<Vec<_>>()[..], replica.as_mut()) {
         (["+FULLRESYNC", replid, offset], _) => {
             let offset = offset.parse::<i64>().ok().and_then(|it| it.try_into().ok());
@@ -164,18 +166,25 @@ impl<'a> Master<'a> {
     async fn receive_file(&mut self, offset: u64) -> Result<ReplicationImporter, ReplicationError> {
         let head = self.read_line().await?;
         let len = head.strip_prefix('$').and_then(|len| len.parse::<u64>().ok());
-        let len = len.ok_or_else(|| ReplicationError::Transient(format!("expected an RDB file, got {head:?}")))?;
+        let len = len.ok_or_else(|| {
+            ReplicationError::Transient(format!("expected an RDB file, got {head:?}"))
+        })?;
         let (mut file, mut magic) = ((&mut self.socket).take(len), [0; PRE_7_0_MAGIC.len()]);
-        timeout(self.repl_timeout, file.read_exact(&mut magic)).await.map_err(io::Error::from)??;
+        timeout(self.repl_timeout, file.read_exact(&mut magic))
+            .await
+            .map_err(io::Error::from)??;
         if magic == *PRE_7_0_MAGIC {
-            return Err(ReplicationError::Fatal("the master is older than Redis 7.0: see cluster-cli import".into()));
+            return Err(ReplicationError::Fatal(
+                "the master is older than Redis 7.0: see cluster-cli import".into(),
+            ));
         }
         check_standalone(self.gateway)?;
         if !self.gateway.shard.pending_settings.is_empty() {
             return Err(ReplicationError::Transient("this node is still starting".into()));
         }
         self.gateway.upstream.link.set(Some(MasterLink::Syncing));
-        let (mut importer, mut chunk) = (ReplicationImporter::begin(&self.gateway.shard), vec![0; CHUNK_BYTES]);
+        let (mut importer, mut chunk) =
+            (ReplicationImporter::begin(&self.gateway.shard), vec![0; CHUNK_BYTES]);
         importer.feed(&magic).await.map_err(ReplicationError::Fatal)?;
         while file.limit() > 0 {
             let read = timeout(self.repl_timeout, file.read(&mut chunk)).await;
@@ -186,7 +195,10 @@ impl<'a> Master<'a> {
         Ok(importer)
     }
 
-    async fn receive_writes(&mut self, importer: &mut ReplicationImporter) -> Result<Infallible, ReplicationError> {
+    async fn receive_writes(
+        &mut self,
+        importer: &mut ReplicationImporter,
+    ) -> Result<Infallible, ReplicationError> {
         let mut last_input = Instant::now();
         while last_input.elapsed() < self.repl_timeout {
             self.gateway.upstream.offset.set(importer.applied());

@@ -71,7 +71,9 @@ impl Gateway {
     pub(crate) fn set_master(&self, master: Option<(String, u16)>) {
         if master.is_some() && !self.upstream.is_on() {
             self.upstream.link.set(Some(MasterLink::Down));
-            self.unblock_clients(|_, _| Some(UnblockReason::ErrorAndClose(node_error::UNBLOCKED_BY_ROLE_CHANGE)));
+            self.unblock_clients(|_, _| {
+                Some(UnblockReason::ErrorAndClose(node_error::UNBLOCKED_BY_ROLE_CHANGE))
+            });
         }
         self.upstream.master_address.send_replace(master);
     }

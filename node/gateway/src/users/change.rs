@@ -12,7 +12,7 @@ use quoris_consensus::ProposeError;
 use quoris_engine::acl::RuleFormat;
 use quoris_engine::{CommandError, Result};
 use quoris_topology::codec::CHANGE_BYTES_MAX;
-use quoris_topology::{Change, ByteString, UserChange};
+use quoris_topology::{ByteString, Change, UserChange};
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::table::{AclTable, record_key};
@@ -68,7 +68,10 @@ pub(crate) async fn change(
 fn diff_record(gateway: &Gateway, version: u64, edit: &Edit) -> Option<Change> {
     let topology = gateway.cluster().topology();
     let record = topology.users();
-    let set = edit.set.describe(RuleFormat::Exact).map(|(name, rules)| (record_key(name), ByteString(rules)));
+    let set = edit
+        .set
+        .describe(RuleFormat::Exact)
+        .map(|(name, rules)| (record_key(name), ByteString(rules)));
     let is_new = |(name, rules): &(ByteString, ByteString)| {
         record.is_none_or(|record| record.rules.get(name) != Some(rules))
     };
@@ -97,7 +100,8 @@ async fn propose(gateway: &Gateway, change: &Change, deadline: Instant) -> Resul
             Err(ProposeError::Refused(reason)) => {
                 let is_superseded = |gateway: &Gateway| has_version(gateway, *version);
                 // The rejection may arrive before the conflicting change has been applied locally.
-                let applied = timeout_at(Instant::now() + CONFLICT_WAIT, until(gateway, is_superseded)).await;
+                let applied =
+                    timeout_at(Instant::now() + CONFLICT_WAIT, until(gateway, is_superseded)).await;
                 let reason = String::from_utf8_lossy(&reason);
                 if applied.is_ok() || reason.starts_with("ACL version conflict") {
                     return Ok(ProposalResult::Conflict);
@@ -108,7 +112,11 @@ async fn propose(gateway: &Gateway, change: &Change, deadline: Instant) -> Resul
             Err(ProposeError::Unknown) => is_in_doubt = true,
         }
         if Instant::now() >= deadline {
-            return Err(if is_in_doubt { node_error::ACL_OUTCOME_UNKNOWN } else { node_error::ACL_NOT_COMMITTED });
+            return Err(if is_in_doubt {
+                node_error::ACL_OUTCOME_UNKNOWN
+            } else {
+                node_error::ACL_NOT_COMMITTED
+            });
         }
         sleep(backoff.next_delay()).await;
     }
@@ -116,7 +124,8 @@ async fn propose(gateway: &Gateway, change: &Change, deadline: Instant) -> Resul
 
 /// Waits until this node has applied `version` of the user record.
 async fn wait_for(gateway: &Gateway, version: u64, deadline: Instant) -> Result {
-    let applied = timeout_at(deadline, until(gateway, |gateway| has_version(gateway, version))).await;
+    let applied =
+        timeout_at(deadline, until(gateway, |gateway| has_version(gateway, version))).await;
     applied.map_err(|_| node_error::ACL_OUTCOME_UNKNOWN)
 }
 

@@ -29,7 +29,11 @@ impl Session {
     ///
     /// # Errors
     /// Fails if the user may not use such an option.
-    pub(crate) fn check_options(&self, entry: &CommandEntry, args: &Args<'_>) -> quoris_engine::Result {
+    pub(crate) fn check_options(
+        &self,
+        entry: &CommandEntry,
+        args: &Args<'_>,
+    ) -> quoris_engine::Result {
         let Some(user) = self.user() else { return Ok(()) };
         user.permissions.check_pattern_options((entry.number, entry.command), args)
     }
@@ -37,7 +41,10 @@ impl Session {
     /// Returns the user that this client's scripts run as, or `None` if it is unrestricted.
     pub(crate) fn caller(&self) -> Option<Rc<Caller>> {
         let user = self.user().filter(|user| !user.script_permissions.is_unlimited())?;
-        Some(Rc::new(Caller { name: user.name.clone(), permissions: Rc::clone(&user.script_permissions) }))
+        Some(Rc::new(Caller {
+            name: user.name.clone(),
+            permissions: Rc::clone(&user.script_permissions),
+        }))
     }
 }
 

@@ -4,11 +4,11 @@
 use std::path::Path;
 use std::rc::Rc;
 
-use quoris_config::{Config, PrincipalKind, ConfiguredUser};
+use quoris_config::{Config, ConfiguredUser, PrincipalKind};
 use quoris_engine::acl::{CommandCatalog, has_whitespace};
 
 use super::table::AclTable;
-use super::user::{DEFAULT, RuleContext, User, RuleError};
+use super::user::{DEFAULT, RuleContext, RuleError, User};
 
 /// Invalid users, roles or `rename-command` directives, which prevent the node from starting.
 #[derive(Debug, thiserror::Error)]
@@ -20,15 +20,21 @@ const UNCHANGED: &str =
     "WARNING: ACL errors detected, no change to the previously active ACL rules was performed";
 
 /// Returns the configured users and roles, always including the default user.
-pub(super) fn read(config: &Config, catalogue: &CommandCatalog) -> Result<AclTable, AclConfigError> {
+pub(super) fn read(
+    config: &Config,
+    catalogue: &CommandCatalog,
+) -> Result<AclTable, AclConfigError> {
     let context = RuleContext::new(catalogue, config.acl_pubsub_default());
     let mut table = match config.aclfile() {
         None => AclTable::default(),
-        Some(path) if config.users().is_empty() => read_file(path, context).map_err(AclConfigError)?,
+        Some(path) if config.users().is_empty() => {
+            read_file(path, context).map_err(AclConfigError)?
+        }
         Some(_) => {
             return Err(AclConfigError(
                 "users are defined both in the configuration and in aclfile: use only one of \
-                 them".to_owned(),
+                 them"
+                    .to_owned(),
             ));
         }
     };
@@ -73,7 +79,9 @@ fn read_line(
     let mut words = line.trim_ascii().split(|byte| *byte == b' ').filter(|word| !word.is_empty());
     let Some(first) = words.next() else { return Ok(()) };
     let (Some(holder), Some(name)) = (PrincipalKind::from_keyword(first), words.next()) else {
-        return Err(format!("{location} should start with user keyword followed by the username. "));
+        return Err(format!(
+            "{location} should start with user keyword followed by the username. "
+        ));
     };
     let shown = String::from_utf8_lossy(name);
     if has_whitespace(name) {
@@ -86,7 +94,9 @@ fn read_line(
         ));
     }
     table.add((holder, name), words, context).map_err(|rule_error| match rule_error {
-        RuleError::Unmatched(_) => format!("{location}: Unmatched parenthesis in selector definition."),
+        RuleError::Unmatched(_) => {
+            format!("{location}: Unmatched parenthesis in selector definition.")
+        }
         RuleError::Rule(_, cause) => format!("{location}: {cause}. "),
         RuleError::Name(error) => format!("{location}: {error}. "),
     })

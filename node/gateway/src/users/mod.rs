@@ -20,9 +20,9 @@
 //! | [`log`] | `ACL LOG` |
 
 mod change;
-mod log;
-mod local;
 mod checks;
+mod local;
+mod log;
 mod role;
 mod table;
 mod user;
@@ -35,13 +35,13 @@ use std::sync::Arc;
 use quoris_config::Config;
 
 pub(crate) use self::change::{Edit, change};
-pub(crate) use self::log::{Context, Log, Reason};
 pub use self::local::AclConfigError;
 pub(crate) use self::local::read_file;
+pub(crate) use self::log::{Context, Log, Reason};
 pub(crate) use self::role::Role;
 pub(crate) use self::table::AclTable;
 use self::table::parse_record_key;
-pub(crate) use self::user::{DEFAULT, SCRIPT_USER_COMMAND, RuleContext, User, RuleError};
+pub(crate) use self::user::{DEFAULT, RuleContext, RuleError, SCRIPT_USER_COMMAND, User};
 use crate::gateway::Gateway;
 use crate::pubsub::Hub;
 use crate::registry::Registry;

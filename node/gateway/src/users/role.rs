@@ -31,7 +31,10 @@ impl Role {
         } else if name.iter().any(|byte| matches!(byte, b'"' | b'\'' | b'\\')) {
             Err(RuleError::Name("Role names can't contain quotes or backslashes"))
         } else {
-            Ok(Role { name: name.to_vec(), permissions: Rc::new(Permissions::new(context.all_channels)) })
+            Ok(Role {
+                name: name.to_vec(),
+                permissions: Rc::new(Permissions::new(context.all_channels)),
+            })
         }
     }
 

@@ -9,7 +9,7 @@ use quoris_engine::acl::RuleFormat;
 use quoris_topology::ByteString;
 
 use super::role::{Role, Roles};
-use super::user::{RuleContext, User, RuleError};
+use super::user::{RuleContext, RuleError, User};
 
 /// Prefix that distinguishes roles from users in the user record. User names cannot contain spaces.
 const ROLE_IN_RECORD: &[u8] = b"role ";
@@ -48,7 +48,8 @@ impl AclTable {
         context: RuleContext<'_>,
     ) -> Result<(), RuleError> {
         if holder == PrincipalKind::User {
-            self.users.insert(name.to_vec(), Rc::new(User::new(name, context).with(rules, context)?));
+            self.users
+                .insert(name.to_vec(), Rc::new(User::new(name, context).with(rules, context)?));
         } else {
             self.roles.insert(name.to_vec(), Role::new(name, context)?.with(rules, context)?);
         }
@@ -63,11 +64,20 @@ impl AclTable {
     }
 
     /// Returns every entry with its rules, roles first.
-    pub(crate) fn describe(&self, wording: RuleFormat) -> impl Iterator<Item = (Name<'_>, Vec<u8>)> {
+    pub(crate) fn describe(
+        &self,
+        wording: RuleFormat,
+    ) -> impl Iterator<Item = (Name<'_>, Vec<u8>)> {
         let (roles, users) = (self.roles.values(), self.users.values());
         roles
-            .map(move |role| ((PrincipalKind::Role, &role.name[..]), role.permissions.describe(wording)))
-            .chain(users.map(move |user| ((PrincipalKind::User, &user.name[..]), user.describe(wording))))
+            .map(move |role| {
+                ((PrincipalKind::Role, &role.name[..]), role.permissions.describe(wording))
+            })
+            .chain(
+                users.map(move |user| {
+                    ((PrincipalKind::User, &user.name[..]), user.describe(wording))
+                }),
+            )
     }
 
     /// Returns every entry as a line of an ACL file.
@@ -100,5 +110,7 @@ pub(super) fn record_key((holder, name): Name<'_>) -> ByteString {
 
 /// The inverse of [`record_key`].
 pub(super) fn parse_record_key(text: &ByteString) -> Name<'_> {
-    text.0.strip_prefix(ROLE_IN_RECORD).map_or((PrincipalKind::User, &text.0), |name| (PrincipalKind::Role, name))
+    text.0
+        .strip_prefix(ROLE_IN_RECORD)
+        .map_or((PrincipalKind::User, &text.0), |name| (PrincipalKind::Role, name))
 }

@@ -6,7 +6,7 @@ use std::fmt::Write as _;
 use std::rc::Rc;
 
 use quoris_config::PrincipalKind;
-use quoris_engine::acl::{CommandCatalog, AclParseError, Permissions, RuleFormat};
+use quoris_engine::acl::{AclParseError, CommandCatalog, Permissions, RuleFormat};
 use quoris_resp::encode_command;
 use sha2::{Digest as _, Sha256};
 use subtle::ConstantTimeEq as _;
@@ -134,7 +134,8 @@ impl User {
     ) -> Result<Self, RuleError> {
         let (mut user, mut permissions) = (self.clone(), Permissions::clone(&self.own_permissions));
         for rule in join_selectors(rules)? {
-            user.apply(&rule, &mut permissions, context).or_else(|cause| context.check_error(rule, cause))?;
+            user.apply(&rule, &mut permissions, context)
+                .or_else(|cause| context.check_error(rule, cause))?;
         }
         user.own_permissions = Rc::new(permissions);
         Ok(user)
@@ -151,7 +152,12 @@ impl User {
         for command in registry.renamed.commands() {
             Rc::make_mut(&mut script_permissions).forbid(command, registry.catalogue());
         }
-        User { permissions, script_permissions, script_user_command: OnceCell::new(), ..self.clone() }
+        User {
+            permissions,
+            script_permissions,
+            script_user_command: OnceCell::new(),
+            ..self.clone()
+        }
     }
 
     /// Looks up the user's roles in `roles`.
@@ -180,7 +186,12 @@ impl User {
         })
     }
 
-    fn apply(&mut self, rule: &[u8], permissions: &mut Permissions, context: RuleContext<'_>) -> Result<(), AclParseError> {
+    fn apply(
+        &mut self,
+        rule: &[u8],
+        permissions: &mut Permissions,
+        context: RuleContext<'_>,
+    ) -> Result<(), AclParseError> {
         match rule.to_ascii_lowercase().as_slice() {
             b"" => {}
             b"on" => self.is_enabled = true,
@@ -279,7 +290,9 @@ impl User {
 }
 
 /// Joins the arguments of each parenthesized selector into one rule.
-pub(super) fn join_selectors<'a>(rules: impl IntoIterator<Item = &'a [u8]>) -> Result<Vec<Vec<u8>>, RuleError> {
+pub(super) fn join_selectors<'a>(
+    rules: impl IntoIterator<Item = &'a [u8]>,
+) -> Result<Vec<Vec<u8>>, RuleError> {
     let mut whole = Vec::new();
     let mut open: Option<(Vec<u8>, Vec<u8>)> = None;
     for rule in rules {
@@ -317,7 +330,8 @@ fn digest_in(rule: &[u8]) -> Result<String, AclParseError> {
     }
     let is_digit = |byte: &u8| matches!(byte, b'0'..=b'9' | b'a'..=b'f');
     let fits = text.len() == DIGEST_LEN && text.iter().all(is_digit);
-    fits.then(|| String::from_utf8_lossy(text).into_owned()).ok_or(AclParseError::InvalidPasswordHash)
+    fits.then(|| String::from_utf8_lossy(text).into_owned())
+        .ok_or(AclParseError::InvalidPasswordHash)
 }
 
 fn digest(password: &[u8]) -> String {
@@ -353,7 +367,8 @@ mod tests {
                 "on reset +get",
                 "role=b,a,b +get",
             ] {
-                let user = User::new(b"al", context).with(words(rules), context).expect("good rules");
+                let user =
+                    User::new(b"al", context).with(words(rules), context).expect("good rules");
                 let written = user.describe(RuleFormat::Exact);
                 let other = RuleContext { all_channels: !all_channels, ..context };
                 let read = written.split(|byte| *byte == b' ');

@@ -184,7 +184,10 @@ pub fn rules() -> String {
     let mut text = INTRODUCTION.to_owned();
     for Alert { name, severity, expr: when, for_duration: lasts, summary, description } in ALERTS {
         let expr = when.replace("OURS", OURS);
-        assert!(expr.starts_with("up ") || !query::metrics_in(&expr).is_empty(), "{name} has no metric");
+        assert!(
+            expr.starts_with("up ") || !query::metrics_in(&expr).is_empty(),
+            "{name} has no metric"
+        );
         let severity = match severity {
             Critical => "critical",
             Warning => "warning",

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use quoris_gateway::metrics::{Kind, Metric, all};
 use serde_json::{Value, json};
 
-use super::panels::{Style, Panel, ROWS};
+use super::panels::{Panel, ROWS, Style};
 use super::query;
 
 /// Width of Grafana's grid, in columns.
@@ -127,7 +127,8 @@ fn curated(panel: &Panel) -> Value {
         }
         Style::Status(good, bad) => {
             let steps = [("red", None), ("green", Some(1.0))];
-            let own = json!({ "thresholds": thresholds(&steps), "mappings": value_mappings(good, bad) });
+            let own =
+                json!({ "thresholds": thresholds(&steps), "mappings": value_mappings(good, bad) });
             ("stat", own, json!({}), stat())
         }
         Style::Plain => {
@@ -139,7 +140,8 @@ fn curated(panel: &Panel) -> Value {
         }
         Style::Timeline(word) => {
             let steps = [("transparent", None), ("green", Some(1.0))];
-            let own = json!({ "thresholds": thresholds(&steps), "mappings": value_mappings(word, " ") });
+            let own =
+                json!({ "thresholds": thresholds(&steps), "mappings": value_mappings(word, " ") });
             let mut options =
                 json!({ "mergeValues": true, "showValue": "never", "rowHeight": 0.8 });
             options["legend"] = place_legend(false);

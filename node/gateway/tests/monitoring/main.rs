@@ -18,7 +18,10 @@ fn check(name: &str, generated: &str) {
         std::fs::write(&path, generated).expect("the file can be written");
     }
     let checked_in = std::fs::read_to_string(&path).unwrap_or_default();
-    assert!(checked_in == generated, "deploy/monitoring/{name} is out of date: set UPDATE_GOLDENFILES=1");
+    assert!(
+        checked_in == generated,
+        "deploy/monitoring/{name} is out of date: set UPDATE_GOLDENFILES=1"
+    );
 }
 
 #[test]

@@ -22,7 +22,7 @@ pub enum Style {
     /// A state timeline that shows when each node's value was 1.
     Timeline(&'static str),
 }
-use Style::{TimeSeries, Number, Plain, Timeline, Status};
+use Style::{Number, Plain, Status, TimeSeries, Timeline};
 
 pub struct Row {
     pub title: &'static str,

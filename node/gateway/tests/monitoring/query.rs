@@ -25,7 +25,10 @@ pub fn metrics_in(query: &str) -> Vec<(&'static Metric, usize)> {
         let word = &query[start..at];
         if word.starts_with("redis_") || word.starts_with("quoris_") {
             let metric = all().find(|metric| series(metric).iter().any(|name| name == word));
-            found.push((metric.unwrap_or_else(|| panic!("{word} in {query} is not a defined metric")), at));
+            found.push((
+                metric.unwrap_or_else(|| panic!("{word} in {query} is not a defined metric")),
+                at,
+            ));
         }
     }
     found

@@ -47,7 +47,9 @@ impl LongDouble {
         }
         let (negative, magnitude) = text::scan(text)?;
         let (exact, is_zero) = match magnitude {
-            Magnitude::Infinity => return Some(LongDouble { negative, magnitude: ExtendedMagnitude::Infinite }),
+            Magnitude::Infinity => {
+                return Some(LongDouble { negative, magnitude: ExtendedMagnitude::Infinite });
+            }
             Magnitude::Decimal(decimal) => (from_decimal(&decimal)?, decimal.is_zero()),
             Magnitude::Hex(exact) => (exact, exact.mantissa == 0),
         };
@@ -69,7 +71,9 @@ impl LongDouble {
     pub fn to_human(self) -> String {
         let (mantissa, unit) = match self.magnitude {
             ExtendedMagnitude::Finite { mantissa, unit } => (mantissa, unit),
-            ExtendedMagnitude::Infinite => return String::from(if self.negative { "-inf" } else { "inf" }),
+            ExtendedMagnitude::Infinite => {
+                return String::from(if self.negative { "-inf" } else { "inf" });
+            }
             ExtendedMagnitude::NotANumber => return String::from("nan"),
         };
         let mut out = Vec::new();
@@ -93,7 +97,10 @@ impl Add for LongDouble {
 
     fn add(self, other: LongDouble) -> LongDouble {
         let ((large, small), (high, low)) = match (self.magnitude, other.magnitude) {
-            (ExtendedMagnitude::Finite { mantissa: a, unit: ua }, ExtendedMagnitude::Finite { mantissa: b, unit: ub }) => {
+            (
+                ExtendedMagnitude::Finite { mantissa: a, unit: ua },
+                ExtendedMagnitude::Finite { mantissa: b, unit: ub },
+            ) => {
                 if (ua, a) >= (ub, b) {
                     ((self, other), ((a, ua), (b, ub)))
                 } else {
@@ -102,7 +109,9 @@ impl Add for LongDouble {
             }
             (ExtendedMagnitude::NotANumber, _) => return self,
             (_, ExtendedMagnitude::NotANumber) => return other,
-            (ExtendedMagnitude::Infinite, ExtendedMagnitude::Infinite) if self.negative != other.negative => {
+            (ExtendedMagnitude::Infinite, ExtendedMagnitude::Infinite)
+                if self.negative != other.negative =>
+            {
                 return LongDouble { negative: false, magnitude: ExtendedMagnitude::NotANumber };
             }
             (ExtendedMagnitude::Infinite, _) => return self,
@@ -110,7 +119,10 @@ impl Add for LongDouble {
         };
         let exact = sum(high, low, large.negative != small.negative);
         let cancelled = exact.mantissa == 0 && large.negative != small.negative;
-        LongDouble { negative: large.negative && !cancelled, magnitude: ExtendedMagnitude::round(exact) }
+        LongDouble {
+            negative: large.negative && !cancelled,
+            magnitude: ExtendedMagnitude::round(exact),
+        }
     }
 }
 

@@ -27,17 +27,21 @@ impl Connection {
     pub fn receive(&mut self, chunk: &[u8], limits: &Limits) {
         self.buffer.extend_from_slice(chunk);
         while self.error.is_none() {
-            let consumed =
-                match self.parser.next(&self.buffer, limits, &mut self.spans, &mut self.inline_args) {
-                    Ok(Parsed::Command { consumed }) => self.push_command(consumed, false),
-                    Ok(Parsed::Inline { consumed }) => self.push_command(consumed, true),
-                    Ok(Parsed::Empty { consumed }) => consumed,
-                    Ok(Parsed::Incomplete) => return,
-                    Err(error) => {
-                        self.error = Some(error);
-                        return;
-                    }
-                };
+            let consumed = match self.parser.next(
+                &self.buffer,
+                limits,
+                &mut self.spans,
+                &mut self.inline_args,
+            ) {
+                Ok(Parsed::Command { consumed }) => self.push_command(consumed, false),
+                Ok(Parsed::Inline { consumed }) => self.push_command(consumed, true),
+                Ok(Parsed::Empty { consumed }) => consumed,
+                Ok(Parsed::Incomplete) => return,
+                Err(error) => {
+                    self.error = Some(error);
+                    return;
+                }
+            };
             assert!(consumed > 0, "a parsed request must consume input");
             self.buffer.drain(..consumed);
         }

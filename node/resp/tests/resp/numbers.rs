@@ -135,8 +135,10 @@ fn real_redis_parses_the_same_doubles() {
     for &(text, expected) in DOUBLES {
         // A sorted set score is stored as a double. GEOADD would round, and INCRBYFLOAT uses a long
         // double.
-        let replies =
-            run_commands(&redis, &[&["ZADD", "k", text, "m"], &["ZSCORE", "k", "m"], &["DEL", "k"]]);
+        let replies = run_commands(
+            &redis,
+            &[&["ZADD", "k", text, "m"], &["ZSCORE", "k", "m"], &["DEL", "k"]],
+        );
         let score = replies[1].as_bytes().map(|score| parse_double(score).expect("a score"));
         assert_eq!(score, expected, "{text:?}");
     }

@@ -141,7 +141,9 @@ fn write(writer: &mut Writer<'_>, reply: &Reply) {
             }
             writer.close_map(header, pairs.len());
         }
-        Reply::BigNumber(_) | Reply::Attributed(..) => unreachable!("the strategy does not generate this type"),
+        Reply::BigNumber(_) | Reply::Attributed(..) => {
+            unreachable!("the strategy does not generate this type")
+        }
     }
 }
 

@@ -238,7 +238,7 @@ proptest! {
         let mut cuts: Vec<usize> = cuts.iter().map(|cut| cut.index(input.len() + 1)).collect();
         cuts.extend([0, input.len()]);
         cuts.sort_unstable();
-        let mut pieces = Connection::default();
+        let mut chunked = Connection::default();
         for cut in cuts.windows(2) {
             chunked.receive(&input[cut[0]..cut[1]], &limits);
         }

@@ -4,7 +4,7 @@
 
 use mlua::{Lua, MultiValue, Value};
 
-use super::{NativeResult, NativeFn, one, one_string};
+use super::{NativeFn, NativeResult, one, one_string};
 use crate::api::number;
 use crate::meter::Meter;
 

@@ -61,7 +61,11 @@ pub(crate) fn all(lua: &Lua, meter: &Rc<Meter>) -> Result<Table> {
 
 /// Builds a table of Lua functions that return `true` and their results, or `false` and an error
 /// message.
-pub(crate) fn library(lua: &Lua, meter: &Rc<Meter>, functions: &[(&str, NativeFn)]) -> Result<Table> {
+pub(crate) fn library(
+    lua: &Lua,
+    meter: &Rc<Meter>,
+    functions: &[(&str, NativeFn)],
+) -> Result<Table> {
     let table = lua.create_table()?;
     for (name, function) in functions {
         let (meter, function) = (meter.clone(), *function);
@@ -107,7 +111,10 @@ const LEVELS_PER_STACK: usize = 64;
 const STACK_BYTES: usize = 2 << 20;
 
 /// Runs the recursive call `recurse`, on a new stack once every [`LEVELS_PER_STACK`] levels.
-pub(super) fn with_stack_space<T>(depth: usize, recurse: impl FnOnce() -> NativeResult<T>) -> NativeResult<T> {
+pub(super) fn with_stack_space<T>(
+    depth: usize,
+    recurse: impl FnOnce() -> NativeResult<T>,
+) -> NativeResult<T> {
     if depth % LEVELS_PER_STACK != LEVELS_PER_STACK - 1 {
         return recurse();
     }

@@ -4,7 +4,7 @@
 
 use mlua::{Lua, MultiValue, Table, Value};
 
-use super::{NativeResult, NativeError, NativeFn, as_number, with_stack_space, one};
+use super::{NativeError, NativeFn, NativeResult, as_number, one, with_stack_space};
 use crate::api::{integer, text};
 use crate::buffer::Buffer;
 use crate::meter::Meter;

@@ -4,7 +4,7 @@
 
 use mlua::{Lua, MultiValue, Value};
 
-use super::{NativeResult, NativeError, NativeFn, one};
+use super::{NativeError, NativeFn, NativeResult, one};
 use crate::api::{bad_argument, integer, number, text};
 use crate::buffer::Buffer;
 use crate::meter::Meter;
@@ -146,7 +146,9 @@ fn pack(lua: &Lua, meter: &Meter, args: &MultiValue) -> NativeResult {
                 arg += 1;
                 size = if size == 0 { bytes.len() } else { size };
                 let chunk = bytes.get(..size);
-                out.append(chunk.ok_or_else(|| bad_argument(arg + 1, "pack", "string too short"))?)?;
+                out.append(
+                    chunk.ok_or_else(|| bad_argument(arg + 1, "pack", "string too short"))?,
+                )?;
                 if option == b's' {
                     out.append(&[0])?;
                     size += 1;
@@ -237,7 +239,9 @@ fn size(_: &Lua, _: &Meter, args: &MultiValue) -> NativeResult {
         position += format.padding(position, option, size);
         match (option, size) {
             (b's', _) => return Err(bad_argument(1, "size", "option 's' has no fixed size").into()),
-            (b'c', 0) => return Err(bad_argument(1, "size", "option 'c0' has no fixed size").into()),
+            (b'c', 0) => {
+                return Err(bad_argument(1, "size", "option 'c0' has no fixed size").into());
+            }
             (option, _) if !option.is_ascii_alphanumeric() => format.control(option, "size")?,
             _ => {}
         }

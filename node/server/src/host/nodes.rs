@@ -6,7 +6,7 @@ use anyhow::Context as _;
 use quoris_admin::NodeRegistry;
 use quoris_config::Config;
 use quoris_consensus::Backoff;
-use quoris_world::{Entropy as _, Exit};
+use quoris_env::{Entropy as _, Exit};
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout_at};
@@ -84,7 +84,14 @@ impl Supervisor {
             state: NodeState::Stopped,
         });
         let (seats, logging, board) = (seats.collect(), logging.clone(), board.clone());
-        let nodes = Supervisor { nodes: seats, logging, board, descriptors, event_sender: reporter, events: reports };
+        let nodes = Supervisor {
+            nodes: seats,
+            logging,
+            board,
+            descriptors,
+            event_sender: reporter,
+            events: reports,
+        };
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         runtime.context("start the runtime")?.block_on(nodes.supervise())
     }
@@ -180,7 +187,7 @@ impl Supervisor {
                 };
                 let delay = self.nodes[index].restart_backoff.next_delay();
                 let seconds = delay.as_secs();
-                tracing::error!(port, reason = %reason, retry_in_seconds = seconds, "node is down");
+                tracing::error!(port, %reason, retry_in_seconds = seconds, "node is down");
                 let reporter = self.event_sender.clone();
                 tokio::spawn(async move {
                     sleep(delay).await;

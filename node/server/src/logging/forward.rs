@@ -3,7 +3,7 @@
 use std::fmt::{Debug, Write as _};
 
 use quoris_admin::telemetry::{ExportQueue, LogRecord};
-use quoris_world::Clock as _;
+use quoris_env::Clock as _;
 use tracing::field::{Field, Visit};
 use tracing::span::{Attributes, Id};
 use tracing::{Event, Subscriber};

@@ -124,8 +124,9 @@ fn non_empty_node_rejects_plan_and_keeps_keys() {
 #[test]
 fn plan_without_node_or_valid_secret_is_rejected() {
     let cluster = TestCluster::standalone(2, 0);
-    let form =
-        |plan: &quoris_topology::Plan| cluster.machines[0].query(&["CLUSTER", "FORM", &plan.to_json()]);
+    let form = |plan: &quoris_topology::Plan| {
+        cluster.machines[0].query(&["CLUSTER", "FORM", &plan.to_json()])
+    };
     let other = plan(&cluster.machines[1..], 0, 1);
     let id = cluster.machines[0].id();
     let expected = format!("-ERR this node ({id}) is not part of the plan");

@@ -1,7 +1,7 @@
 //! Replica divergence: detection by `CLUSTER VERIFY`, and repair.
 
 use crate::connection::Connection;
-use crate::{TestCluster, POLL_INTERVAL, until};
+use crate::{POLL_INTERVAL, TestCluster, until};
 
 /// Reads a key from one replica with `READONLY`.
 fn replica_value(cluster: &TestCluster, at: usize, key: &str) -> Option<String> {
@@ -14,7 +14,9 @@ fn corrupt_replica(cluster: &TestCluster, at: usize) {
     // Otherwise replication could overwrite the corrupt value.
     until("the state is up to date", || (replica_value(cluster, at, "k7")? == "7").then_some(()));
     cluster.machines[at].corrupt_state(&["SET", "k7", "wrong"]);
-    until("the replica is corrupt", || (replica_value(cluster, at, "k7")? == "wrong").then_some(()));
+    until("the replica is corrupt", || {
+        (replica_value(cluster, at, "k7")? == "wrong").then_some(())
+    });
 }
 
 /// Runs `CLUSTER VERIFY` and returns each replica's result as `equal/wrong/undecided`: the number
@@ -70,9 +72,14 @@ fn diverged_replica_is_detected_and_repaired() {
         // Persist the corruption, so that a plain restart cannot repair it.
         assert_eq!(cluster.machines[wrong].query(&["SAVE"]), "OK");
         assert_eq!(cluster.query_with_retries(leader, &["CLUSTER", "VERIFY"]), "OK");
-        until("the state is right again", || (replica_value(&cluster, wrong, "k7")? == "7").then_some(()));
+        until("the state is right again", || {
+            (replica_value(&cluster, wrong, "k7")? == "7").then_some(())
+        });
         // The repaired replica keeps applying writes.
-        assert_eq!(cluster.query_with_retries(wrong, &["INCR", "k8"]), if leads { "10" } else { "9" });
+        assert_eq!(
+            cluster.query_with_retries(wrong, &["INCR", "k8"]),
+            if leads { "10" } else { "9" }
+        );
         cluster.wait_until_healthy(&[0, 1, 2]);
         until("all are equal", || (verify_replicas(&cluster) == ["3//"; 3]).then_some(()));
     }

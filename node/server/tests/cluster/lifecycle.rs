@@ -26,7 +26,10 @@ fn failover_loses_no_acknowledged_write() {
     let mut fleet = TestCluster::bootstrapped(3, 2);
     let written = |fleet: &TestCluster, from: u32, to: u32, via: usize| {
         for n in from..to {
-            assert_eq!(fleet.query_with_retries(via, &["SET", &format!("k{n}"), &n.to_string()]), "OK");
+            assert_eq!(
+                fleet.query_with_retries(via, &["SET", &format!("k{n}"), &n.to_string()]),
+                "OK"
+            );
         }
     };
     written(&fleet, 0, 20, 0);

@@ -1,22 +1,22 @@
 //! In-process cluster tests: bootstrap, crashes and recovery as seen by clients, over real sockets
 //! and with in-memory disks that lose unsynced data.
 
-mod cluster_command;
 mod atomicity;
+mod cluster_command;
+mod connection;
 mod divergence;
 mod followers;
 mod functions;
 mod lifecycle;
-mod pubsub;
 mod node;
-mod connection;
+mod pubsub;
 
 use std::time::Duration;
 
 use quoris_topology::{Address, ClusterId, NodeId, Plan, PlanOptions, Secret, ShardId};
 
-use crate::node::Machine;
 use crate::connection::Connection;
+use crate::node::Machine;
 
 /// Generous enough for a heavily loaded machine.
 const WAIT_TIMEOUT: Duration = Duration::from_mins(1);

@@ -12,12 +12,12 @@ use std::thread::JoinHandle;
 use quoris_config::Config;
 use quoris_consensus::{Offload, Tcp, sync_inline};
 use quoris_engine::Interests;
+use quoris_env::event_log::NoopEventLog;
+use quoris_env::{Entropy, Env, Exit};
 use quoris_gateway::Gateway;
 use quoris_resp::encode_command;
 use quoris_server::{Node, SystemClock};
 use quoris_storage::{DataDir, DiskMeta, MemoryDisk};
-use quoris_world::event_log::NoopEventLog;
-use quoris_world::{Entropy, Exit, Env};
 use tokio::sync::{mpsc, oneshot};
 
 use crate::connection::Connection;

@@ -8,19 +8,17 @@ use quoris_engine::functions::FunctionPlan;
 use quoris_engine::{Args, CommandError, Result};
 use quoris_resp::encode_command;
 use quoris_topology::codec::CHANGE_BYTES_MAX;
-use quoris_topology::{Change, Functions, ByteString};
+use quoris_topology::{ByteString, Change, Functions};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::Shard;
 use crate::tags::FUNCTIONS;
 
-const NO_AGREEMENT: CommandError = CommandError::fixed(
-    "CLUSTERDOWN the topology group cannot commit a change of functions now",
-);
-const UNKNOWN: CommandError = CommandError::fixed(
-    "ERR the outcome of the change of functions is unknown",
-);
+const NO_AGREEMENT: CommandError =
+    CommandError::fixed("CLUSTERDOWN the topology group cannot commit a change of functions now");
+const UNKNOWN: CommandError =
+    CommandError::fixed("ERR the outcome of the change of functions is unknown");
 
 /// Executes the `FUNCTION` command in `args` across the cluster. `wait_for_scripts` completes when
 /// no script is paused, or fails at the given deadline.
@@ -127,7 +125,8 @@ fn is_everywhere(shard: &Shard, version: u64) -> bool {
 /// Waits for a condition on the topology or on this shard's functions. Returns false if it does not
 /// hold by `deadline`.
 async fn wait_until(shard: &Shard, deadline: Instant, condition: impl Fn(&Shard) -> bool) -> bool {
-    let (mut topology_changes, mut function_changes) = (shard.cluster().changes(), shard.function_changes.changes());
+    let (mut topology_changes, mut function_changes) =
+        (shard.cluster().changes(), shard.function_changes.changes());
     let wait = async {
         while !condition(shard) {
             tokio::select! {

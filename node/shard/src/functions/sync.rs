@@ -32,7 +32,8 @@ enum SyncAction {
 /// Runs until dropped.
 pub(crate) async fn run(shard: Rc<Shard>) {
     let mut raft_state = shard.group().watch();
-    let (mut topology_changes, mut function_changes) = (shard.cluster().changes(), shard.function_changes.changes());
+    let (mut topology_changes, mut function_changes) =
+        (shard.cluster().changes(), shard.function_changes.changes());
     let mut backoff = shard.cluster().backoff(RETRY_INTERVAL, RETRY_INTERVAL * 4);
     loop {
         let action = next_action(&shard);
@@ -63,12 +64,17 @@ fn next_action(shard: &Shard) -> SyncAction {
     if newest > here {
         return SyncAction::Install;
     }
-    let reported = topology.shard(cluster.formation().shard().id).map(|shard| shard.function_version);
+    let reported =
+        topology.shard(cluster.formation().shard().id).map(|shard| shard.function_version);
     match reported {
         // The shard's log can be ahead of this node's copy of the topology.
         Some(reported) if reported < here.min(newest) => SyncAction::Report(here.min(newest)),
         Some(_) if newest == 0 && !cluster.is_single_shard() => {
-            if engine.function_sources().is_empty() { SyncAction::None } else { SyncAction::Publish }
+            if engine.function_sources().is_empty() {
+                SyncAction::None
+            } else {
+                SyncAction::Publish
+            }
         }
         _ => SyncAction::None,
     }
@@ -115,7 +121,8 @@ async fn publish(shard: &Shard) {
         return;
     }
     let sources = shard.engine.borrow().function_sources();
-    if let Err(error) = propose_libraries(shard, 1, sources, Instant::now() + RETRY_INTERVAL).await {
+    if let Err(error) = propose_libraries(shard, 1, sources, Instant::now() + RETRY_INTERVAL).await
+    {
         tracing::warn!(%error, "failed to publish this shard's functions to the cluster");
     }
 }
@@ -130,7 +137,7 @@ pub(crate) fn applied(shard: &Shard, tag: Option<u64>) {
 
 #[cfg(test)]
 mod tests {
-    use quoris_topology::{ShardId, ByteString};
+    use quoris_topology::{ByteString, ShardId};
 
     use super::*;
 

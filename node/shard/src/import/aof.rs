@@ -35,9 +35,9 @@ impl AofParts {
             let invalid = |what: &str| format!("{what}: {}", line.escape_ascii());
             let (mut spans, mut bytes) = (Vec::new(), Vec::new());
             split_words(line, &mut spans, &mut bytes).map_err(|error| error.to_string())?;
-            let argv: Vec<&[u8]> = spans.iter().map(|span| span.of(&bytes)).collect();
+            let inline: Vec<&[u8]> = spans.iter().map(|span| span.of(&bytes)).collect();
             // Since Redis 8.0, replication offsets may follow.
-            let [b"file", name, b"seq", number, b"type", kind, ..] = argv[..] else {
+            let [b"file", name, b"seq", number, b"type", kind, ..] = inline[..] else {
                 return Err(invalid("invalid manifest line"));
             };
             if name.contains(&b'/') {
@@ -96,7 +96,7 @@ impl CommandSplitter {
         let (mut at, mut db, mut in_transaction) = (0, self.db, false);
         // Lengths of the input and of the payload up to the last complete command or transaction.
         let (mut ended, mut complete_len) = (0, payload.len());
-        let (mut spans, mut argv) = (Vec::new(), Vec::new());
+        let (mut spans, mut inline) = (Vec::new(), Vec::new());
         loop {
             let rest = &self.rest[at..];
             let invalid = |what: &str| format!("byte {}: {what}", self.position + at as u64);
@@ -109,7 +109,7 @@ impl CommandSplitter {
                 },
                 Some(b'*') => {
                     let parsed =
-                        RequestParser::default().next(rest, &limits, &mut spans, &mut argv);
+                        RequestParser::default().next(rest, &limits, &mut spans, &mut inline);
                     let consumed = match parsed.map_err(|error| invalid(&error.to_string()))? {
                         Parsed::Command { consumed } => consumed,
                         Parsed::Incomplete => break,
@@ -118,7 +118,9 @@ impl CommandSplitter {
                     let args = Args::new(rest, &spans);
                     let name = args[0].to_ascii_lowercase();
                     match &name[..] {
-                        b"multi" if in_transaction => return Err(invalid("MULTI inside a transaction")),
+                        b"multi" if in_transaction => {
+                            return Err(invalid("MULTI inside a transaction"));
+                        }
                         b"exec" if !in_transaction => return Err(invalid("EXEC without MULTI")),
                         b"multi" | b"exec" => {
                             in_transaction = !in_transaction;
@@ -212,9 +214,9 @@ mod tests {
         crate::empty_engine([0; 16])
     }
 
-    fn command(argv: &[&str]) -> Vec<u8> {
+    fn command(inline: &[&str]) -> Vec<u8> {
         let mut bytes = Vec::new();
-        encode_command(&mut bytes, argv.iter().map(|word| word.as_bytes()));
+        encode_command(&mut bytes, inline.iter().map(|word| word.as_bytes()));
         bytes
     }
 
@@ -256,7 +258,7 @@ mod tests {
             &["SET", "c", "1"],
         ];
         let mut file = b"#TS:1700000000\r\n".to_vec();
-        parts.iter().for_each(|argv| file.extend(command(argv)));
+        parts.iter().for_each(|inline| file.extend(command(inline)));
         let end = file.len();
         file.extend(command(&["MULTI"]));
         file.extend(command(&["SET", "never", "1"]));
@@ -289,14 +291,14 @@ mod tests {
         );
         let bad = command(&["SELECT", "x"]);
         assert!(CommandSplitter::default().feed(&bad, &engine()).unwrap_err().contains("database"));
-        for argv in [
+        for inline in [
             &["SET", "a"][..],
             &["TRIMSLOTS", "RANGES", "1", "0", "16384"],
             &["quoris.verify"],
             &["JSON.SET", "a"],
         ] {
-            let error = CommandSplitter::default().feed(&command(argv), &engine()).unwrap_err();
-            assert_eq!(error, format!("byte 0: an unknown command, {:?}", argv[0]));
+            let error = CommandSplitter::default().feed(&command(inline), &engine()).unwrap_err();
+            assert_eq!(error, format!("byte 0: an unknown command, {:?}", inline[0]));
         }
     }
 }

@@ -61,7 +61,8 @@ impl RedisFiles {
     pub(super) fn find(&self, disk: &dyn Disk) -> Result<Found, ImportError> {
         let existing = |name: &str| {
             let path = self.dir.join(name);
-            let exists = disk.exists(&path).map_err(|error| import_error(&path, error.to_string()))?;
+            let exists =
+                disk.exists(&path).map_err(|error| import_error(&path, error.to_string()))?;
             Ok(exists.then_some(path))
         };
         let aof_dir = self.dir.join(&self.aof_dir_name);

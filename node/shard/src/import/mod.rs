@@ -8,9 +8,9 @@
 //! [`ReplicationImporter`] imports the same formats, an RDB file followed by writes, from a running
 //! upstream master.
 
+mod aof;
 mod files;
 pub(crate) mod replication;
-mod aof;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -22,10 +22,10 @@ use quoris_engine::{Engine, Interests, Seeds, Settings, Stamp};
 use quoris_storage::{Disk, DiskFile, OpenMode, read_file};
 use tokio::time::{Instant, sleep};
 
+use self::aof::{AofParts, CommandSplitter};
 use self::files::DataSet;
 pub use self::files::RedisFiles;
 pub use self::replication::ReplicationImporter;
-use self::aof::{CommandSplitter, AofParts};
 use crate::{ENGINE_VERSION, Shard};
 
 /// Size of one read or write.
@@ -60,7 +60,9 @@ pub async fn import_rdb(
     let Some(any) = found.aof.as_ref().or(found.rdb.as_ref()) else { return Ok(()) };
     let path = any.path();
     let failed = |error: std::io::Error| import_error(path, error.to_string());
-    if !shard.cluster().formation().is_standalone() || options.has_stored_state(&**disk).map_err(failed)? {
+    if !shard.cluster().formation().is_standalone()
+        || options.has_stored_state(&**disk).map_err(failed)?
+    {
         tracing::info!(path = %path.display(), "ignoring Redis data: only a new standalone node imports it");
         return Ok(());
     }
@@ -223,7 +225,8 @@ async fn replay_aof(
     // Read at least as much as is pending, so that reparsing an incomplete command takes linear
     // time.
     while let Some(chunk) = source.read(CHUNK_BYTES.max(splitter.rest.len()))? {
-        let payload = splitter.feed(&chunk, engine).map_err(|problem| import_error(path, problem))?;
+        let payload =
+            splitter.feed(&chunk, engine).map_err(|problem| import_error(path, problem))?;
         let mut applying = engine.begin(stamp(shard), Interests::default());
         applying.run_payload(&payload).expect("the splitter passes only known commands");
         if let Some(error) = applying.finish().replay_error {
@@ -237,7 +240,10 @@ async fn replay_aof(
             tracing::warn!(path = %path.display(), bytes = left, "ignored a truncated write at the end of the AOF");
             Ok(())
         }
-        _ => Err(import_error(path, format!("byte {}: the file ends in the middle of a write", splitter.position))),
+        _ => Err(import_error(
+            path,
+            format!("byte {}: the file ends in the middle of a write", splitter.position),
+        )),
     }
 }
 

@@ -102,7 +102,10 @@ impl ReplicationImporter {
         let before = self.applied();
         let payload = self.splitter.feed(requests, &self.shard.engine.borrow())?;
         if self.splitter.db_max >= self.shard.engine.borrow().settings().databases {
-            return Err(format!("there is no database {} here, see databases", self.splitter.db_max));
+            return Err(format!(
+                "there is no database {} here, see databases",
+                self.splitter.db_max
+            ));
         }
         if self.applied() == before {
             return Ok(());
@@ -114,7 +117,9 @@ impl ReplicationImporter {
         match self.shard.propose_and_wait(payload.into()).await {
             ProposalOutcome::Applied => Ok(()),
             ProposalOutcome::Rejected => Err(self.shard.replay_error.take().unwrap_or_default()),
-            ProposalOutcome::Unknown => Err("this node is no longer the leader of its shard".to_owned()),
+            ProposalOutcome::Unknown => {
+                Err("this node is no longer the leader of its shard".to_owned())
+            }
         }
     }
 }

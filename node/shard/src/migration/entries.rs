@@ -64,9 +64,14 @@ impl SlotTransition {
 }
 
 /// Builds the entry for a slot transition.
-fn transition_entry(transition: SlotTransition, (job, attempt): (JobId, u32), slots: &SlotSet) -> Bytes {
+fn transition_entry(
+    transition: SlotTransition,
+    (job, attempt): (JobId, u32),
+    slots: &SlotSet,
+) -> Bytes {
     let (job, attempt, slots) = (job.to_string(), attempt.to_string(), slots.to_string());
-    let mut args = vec![&b"quoris.slots"[..], transition.keyword(), job.as_bytes(), attempt.as_bytes()];
+    let mut args =
+        vec![&b"quoris.slots"[..], transition.keyword(), job.as_bytes(), attempt.as_bytes()];
     args.extend(slots.split(' ').map(str::as_bytes));
     encoded(args.into_iter())
 }
@@ -87,7 +92,11 @@ fn encoded<'a>(args: impl ExactSizeIterator<Item = &'a [u8]> + Clone) -> Bytes {
 impl Shard {
     /// Proposes an entry after the client batches proposed so far, and calls `callback` with its
     /// outcome.
-    pub(crate) fn propose_with_callback(&self, payload: Bytes, callback: impl FnOnce(ProposalOutcome) + 'static) {
+    pub(crate) fn propose_with_callback(
+        &self,
+        payload: Bytes,
+        callback: impl FnOnce(ProposalOutcome) + 'static,
+    ) {
         let proposals = &self.migration.proposals;
         let tag = proposals.last_tag.get().max(MIGRATION.start) + 1;
         proposals.last_tag.set(tag);
@@ -96,7 +105,12 @@ impl Shard {
     }
 
     /// Proposes a slot transition and waits for its outcome.
-    pub(super) async fn transition_slots(&self, transition: SlotTransition, attempt: (JobId, u32), slots: &SlotSet) -> ProposalOutcome {
+    pub(super) async fn transition_slots(
+        &self,
+        transition: SlotTransition,
+        attempt: (JobId, u32),
+        slots: &SlotSet,
+    ) -> ProposalOutcome {
         self.propose_and_wait(transition_entry(transition, attempt, slots)).await
     }
 
@@ -104,7 +118,8 @@ impl Shard {
     /// whether the entry is known to be committed.
     pub async fn log_cluster_config(&self, text: &[u8]) -> bool {
         self.engine_version() >= quoris_engine::version::BACKUP_COMMANDS
-            && self.propose_and_wait(encoded([b"quoris.config", text].into_iter())).await == ProposalOutcome::Applied
+            && self.propose_and_wait(encoded([b"quoris.config", text].into_iter())).await
+                == ProposalOutcome::Applied
     }
 
     /// Proposes an entry and waits for its outcome.

@@ -30,7 +30,9 @@ impl Shard {
             // A redirect before the release would be bounced back by the target.
             SlotState::Sealed if leads => !self.migration.released.borrow().contains(slot),
             SlotState::Served => {
-                !is_here && leads && slots.attempt(slot).is_some_and(|last| self.is_topology_behind(last.job))
+                !is_here
+                    && leads
+                    && slots.attempt(slot).is_some_and(|last| self.is_topology_behind(last.job))
             }
             SlotState::Sealed | SlotState::Staged | SlotState::Dropped => is_here,
         }

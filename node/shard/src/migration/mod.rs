@@ -27,10 +27,10 @@
 //! It then runs, or is redirected to a node that already serves the slot. When a slot leaves,
 //! blocked clients, tracking clients and shard channel subscribers are notified as in Redis.
 
-mod receiver;
 mod entries;
 mod holds;
 mod outbox;
+mod receiver;
 mod source;
 mod target;
 
@@ -47,10 +47,10 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-use self::receiver::ImportProgress;
-pub use self::receiver::ShardMigrationHandler;
 use self::entries::PendingProposals;
 pub(crate) use self::entries::{ProposalOutcome, applied, lost};
+use self::receiver::ImportProgress;
+pub use self::receiver::ShardMigrationHandler;
 use crate::Shard;
 use crate::budget::BackgroundTask;
 
@@ -173,7 +173,8 @@ fn open_jobs(shard: &Shard) -> Vec<(JobId, Side)> {
     let cluster = shard.cluster();
     let (topology, own_shard) = (cluster.topology(), cluster.formation().shard().id);
     let sides = |job: &Migration| {
-        let source = (job.from == own_shard && !job.source_settled).then_some((job.id, Side::Source));
+        let source =
+            (job.from == own_shard && !job.source_settled).then_some((job.id, Side::Source));
         let target = (job.to == own_shard && !job.target_settled).then_some((job.id, Side::Target));
         source.into_iter().chain(target)
     };

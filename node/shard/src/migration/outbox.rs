@@ -8,7 +8,7 @@ use std::collections::VecDeque;
 use std::task::{Context, Poll, Waker};
 
 use bytes::Bytes;
-use quoris_proto::migration::Parcel;
+use quoris_proto::migration::MigrationChunk;
 
 /// Maximum bytes of unacknowledged chunks.
 const WINDOW_BYTES: usize = 2 << 20;
@@ -90,7 +90,11 @@ impl Outbox {
     }
 
     /// Returns the next chunk for `stream`, or `None` if a newer stream has replaced it.
-    pub(super) fn poll_chunk(&self, stream: u64, cx: &mut Context<'_>) -> Poll<Option<Parcel>> {
+    pub(super) fn poll_chunk(
+        &self,
+        stream: u64,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<MigrationChunk>> {
         let state = &mut *self.state.borrow_mut();
         if state.stream != stream {
             return Poll::Ready(None);
@@ -102,7 +106,7 @@ impl Outbox {
         let records = records.clone();
         state.sent += 1;
         let number = state.acked + state.sent as u64;
-        Poll::Ready(Some(Parcel { opening: None, number, records, now_ms: 0 }))
+        Poll::Ready(Some(MigrationChunk { header: None, number, records, now_ms: 0 }))
     }
 }
 

@@ -10,9 +10,9 @@ use std::time::Duration;
 
 use futures::StreamExt as _;
 use futures::stream;
-use quoris_consensus::{MigrationHandler, MigrationChunkStream, ChunkAckStream};
-use quoris_proto::migration::receipt::Standing;
-use quoris_proto::migration::{Opening, Parcel, Receipt};
+use quoris_consensus::{ChunkAckStream, MigrationChunkStream, MigrationHandler};
+use quoris_proto::migration::chunk_ack::Status;
+use quoris_proto::migration::{ChunkAck, MigrationChunk, MigrationHeader};
 use quoris_topology::migration::{LocalSlotState, Phase, Step};
 use quoris_topology::{JobId, Migration};
 use tokio::sync::mpsc::UnboundedSender;
@@ -29,9 +29,9 @@ const IN_FLIGHT_MAX: usize = 1 << 20;
 
 /// An incoming migration stream.
 pub(super) struct IncomingStream {
-    header: Opening,
+    header: MigrationHeader,
     chunks: MigrationChunkStream,
-    acks: UnboundedSender<Receipt>,
+    acks: UnboundedSender<ChunkAck>,
 }
 
 /// Import progress of one attempt.
@@ -51,11 +51,18 @@ pub(super) struct ImportProgress {
 impl ImportProgress {
     fn new(attempt: u32, term: u64) -> Rc<ImportProgress> {
         let (put, applied, in_flight) = (Cell::new(0), Cell::new(0), Cell::new(0));
-        Rc::new(ImportProgress { attempt, term, proposed: put, applied, in_flight, is_broken: Cell::new(false) })
+        Rc::new(ImportProgress {
+            attempt,
+            term,
+            proposed: put,
+            applied,
+            in_flight,
+            is_broken: Cell::new(false),
+        })
     }
 
     /// Proposes a chunk, unless it is a duplicate.
-    fn propose_chunk(self: &Rc<Self>, shard: &Shard, id: JobId, chunk: &Parcel) {
+    fn propose_chunk(self: &Rc<Self>, shard: &Shard, id: JobId, chunk: &MigrationChunk) {
         if chunk.number <= self.proposed.get() {
             return;
         }
@@ -86,7 +93,7 @@ impl ImportProgress {
 pub struct ShardMigrationHandler(pub Weak<Shard>);
 
 impl MigrationHandler for ShardMigrationHandler {
-    fn accept(&self, header: Opening, chunks: MigrationChunkStream) -> ChunkAckStream {
+    fn accept(&self, header: MigrationHeader, chunks: MigrationChunkStream) -> ChunkAckStream {
         let (acks, pending) = tokio::sync::mpsc::unbounded_channel();
         if let Some(shard) = self.0.upgrade() {
             // The send fails only if the node is stopping.
@@ -99,15 +106,15 @@ impl MigrationHandler for ShardMigrationHandler {
     }
 }
 
-fn new_ack(standing: Standing, number: u64, reason: &str) -> Receipt {
-    Receipt { standing: standing.into(), number, reason: reason.to_owned() }
+fn new_ack(status: Status, number: u64, reason: &str) -> ChunkAck {
+    ChunkAck { status: status.into(), number, reason: reason.to_owned() }
 }
 
 /// Serves a stream until it ends.
 pub(super) async fn receive(shard: Weak<Shard>, accepted: IncomingStream) {
-    let IncomingStream { header: opening, chunks: mut parcels, acks: receipts } = accepted;
+    let IncomingStream { header, mut chunks, acks } = accepted;
     let Some(shard) = shard.upgrade() else { return };
-    let (Ok(id), Ok(attempt)) = (opening.job[..].try_into(), u32::try_from(opening.attempt)) else {
+    let (Ok(id), Ok(attempt)) = (header.job[..].try_into(), u32::try_from(header.attempt)) else {
         return;
     };
     let id = JobId::new(id);
@@ -115,7 +122,7 @@ pub(super) async fn receive(shard: Weak<Shard>, accepted: IncomingStream) {
     let progress = match admit(&ctx, attempt).await {
         Ok(progress) => progress,
         Err(refusal) => {
-            let _ = receipts.send(refusal);
+            let _ = acks.send(refusal);
             return;
         }
     };
@@ -126,14 +133,14 @@ pub(super) async fn receive(shard: Weak<Shard>, accepted: IncomingStream) {
         let Some(job) = ctx.job() else { return };
         let ack = current_ack(&ctx, &job, &progress);
         if last_sent.as_ref() != Some(&ack) {
-            if receipts.send(ack.clone()).is_err() {
+            if acks.send(ack.clone()).is_err() {
                 return;
             }
             last_sent = Some(ack);
         }
         tokio::select! {
-            () = signal.wait() => if receipts.is_closed() { return },
-            chunk = parcels.next(), if progress.in_flight.get() < IN_FLIGHT_MAX => match chunk {
+            () = signal.wait() => if acks.is_closed() { return },
+            chunk = chunks.next(), if progress.in_flight.get() < IN_FLIGHT_MAX => match chunk {
                 Some(chunk) => {
                     // An older release sends no time.
                     if chunk.now_ms > 0
@@ -150,21 +157,21 @@ pub(super) async fn receive(shard: Weak<Shard>, accepted: IncomingStream) {
 }
 
 /// Builds the acknowledgment for the current state.
-fn current_ack(ctx: &LeaderJobContext, job: &Migration, progress: &ImportProgress) -> Receipt {
+fn current_ack(ctx: &LeaderJobContext, job: &Migration, progress: &ImportProgress) -> ChunkAck {
     let number = progress.applied.get();
     let is_over = job.attempt != progress.attempt || job.phase == Phase::Cancelled;
     if is_over || progress.is_broken.get() {
-        return new_ack(Standing::Lost, number, "the target failed to import all chunks");
+        return new_ack(Status::Lost, number, "the target failed to import all chunks");
     }
     let is_served = job.phase == Phase::Moved && ctx.mark(job).0 == LocalSlotState::None;
-    new_ack(if is_served { Standing::Serves } else { Standing::Takes }, number, "")
+    new_ack(if is_served { Status::Serving } else { Status::Accepting }, number, "")
 }
 
 /// Returns the progress of an attempt. For a new attempt, stages the slots first. The error is the
 /// rejection to send to the source.
-async fn admit(ctx: &LeaderJobContext, attempt: u32) -> Result<Rc<ImportProgress>, Receipt> {
-    let not_yet = |reason: &str| new_ack(Standing::NotYet, 0, reason);
-    let lost = |reason: &str| new_ack(Standing::Lost, 0, reason);
+async fn admit(ctx: &LeaderJobContext, attempt: u32) -> Result<Rc<ImportProgress>, ChunkAck> {
+    let not_yet = |reason: &str| new_ack(Status::NotReady, 0, reason);
+    let lost = |reason: &str| new_ack(Status::Lost, 0, reason);
     if ctx.shard.group().renew_lease().await.is_err() {
         return Err(not_yet("the target has another leader"));
     }
@@ -187,18 +194,25 @@ async fn admit(ctx: &LeaderJobContext, attempt: u32) -> Result<Rc<ImportProgress
         return Err(lost("the attempt has ended"));
     }
     let known = ctx.shard.migration.imports.borrow().get(&ctx.id).cloned();
-    let is_same = |progress: &Rc<ImportProgress>| (progress.attempt, progress.term) == (attempt, ctx.term);
+    let is_same =
+        |progress: &Rc<ImportProgress>| (progress.attempt, progress.term) == (attempt, ctx.term);
     if let Some(progress) = known.filter(is_same) {
         return Ok(progress);
     }
     match ctx.mark(&job).0 {
-        LocalSlotState::None if job.phase == Phase::Moved => return Ok(ImportProgress::new(attempt, ctx.term)),
+        LocalSlotState::None if job.phase == Phase::Moved => {
+            return Ok(ImportProgress::new(attempt, ctx.term));
+        }
         LocalSlotState::Staged(staged) if staged == attempt => {
             return Err(lost("the target has a new leader and lost track of the received chunks"));
         }
         _ => {}
     }
-    match ctx.shard.transition_slots(SlotTransition::Stage, (ctx.id, attempt), &slots_of(&job)).await {
+    match ctx
+        .shard
+        .transition_slots(SlotTransition::Stage, (ctx.id, attempt), &slots_of(&job))
+        .await
+    {
         ProposalOutcome::Applied => {
             let progress = ImportProgress::new(attempt, ctx.term);
             let mut imports = ctx.shard.migration.imports.borrow_mut();

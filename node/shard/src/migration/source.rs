@@ -14,8 +14,8 @@ use futures::stream;
 use quoris_cluster::MigrationProgress;
 use quoris_consensus::ProposeError;
 use quoris_engine::ExportProgress;
-use quoris_proto::migration::Receipt;
-use quoris_proto::migration::receipt::Standing;
+use quoris_proto::migration::ChunkAck;
+use quoris_proto::migration::chunk_ack::Status;
 use quoris_topology::migration::{LocalSlotState, Side, SourceAction, Step};
 use quoris_topology::{JobId, Migration, ShardId};
 use send_wrapper::SendWrapper;
@@ -98,13 +98,18 @@ pub(super) async fn run(ctx: &LeaderJobContext) {
             SourceAction::Continue => {
                 let current = active.as_mut().expect("this leader runs the attempt");
                 if let Err(error) = ctx.advance_attempt(&job, mark, current, &mut signal).await {
-                    tracing::warn!(job = %job.id, attempt = job.attempt, error = %error, "migration attempt failed");
+                    tracing::warn!(job = %job.id, attempt = job.attempt, %error, "migration attempt failed");
                     (active, reason) = (None, error);
                 }
             }
             SourceAction::Unseal => {
                 let LocalSlotState::Sealed(attempt) = mark else { continue };
-                if ctx.shard.transition_slots(SlotTransition::Serve, (job.id, attempt), &slots).await != ProposalOutcome::Applied {
+                if ctx
+                    .shard
+                    .transition_slots(SlotTransition::Serve, (job.id, attempt), &slots)
+                    .await
+                    != ProposalOutcome::Applied
+                {
                     ctx.back_off().await;
                 }
             }
@@ -112,7 +117,9 @@ pub(super) async fn run(ctx: &LeaderJobContext) {
                 let LocalSlotState::Sealed(attempt) = mark else { continue };
                 ctx.wait_for_target(active.as_ref(), &mut signal).await;
                 ctx.shard.release_slots(&slots);
-                if ctx.shard.transition_slots(SlotTransition::Drop, (job.id, attempt), &slots).await != ProposalOutcome::Applied {
+                if ctx.shard.transition_slots(SlotTransition::Drop, (job.id, attempt), &slots).await
+                    != ProposalOutcome::Applied
+                {
                     ctx.back_off().await;
                 }
                 ctx.shard.forget_released(&slots);
@@ -190,7 +197,9 @@ impl LeaderJobContext {
         let is_sealed = matches!(mark, LocalSlotState::Sealed(_));
         self.report_progress(is_sealed, active);
         if is_sealed && active.sealed_at.get_or_insert_with(Instant::now).elapsed() > SEAL_TIMEOUT {
-            return Err("timed out waiting for the target to acknowledge the last chunks".to_owned());
+            return Err(
+                "timed out waiting for the target to acknowledge the last chunks".to_owned()
+            );
         }
         let outbox = &active.channel.outbox;
         // Wait for the target to stage the slots. Empty slots produce no chunk whose ack would
@@ -393,7 +402,11 @@ impl RateLimiter {
 }
 
 /// Maintains a stream to the target's leader, reconnecting with backoff. Runs until dropped.
-async fn maintain_stream(shard: Rc<Shard>, route: (JobId, u32, ShardId), channel: Rc<TransferChannel>) {
+async fn maintain_stream(
+    shard: Rc<Shard>,
+    route: (JobId, u32, ShardId),
+    channel: Rc<TransferChannel>,
+) {
     let mut backoff = shard.cluster().retry_backoff();
     loop {
         let error = match run_stream(&shard, route, &channel).await {
@@ -403,7 +416,7 @@ async fn maintain_stream(shard: Rc<Shard>, route: (JobId, u32, ShardId), channel
             }
             Err(error) => error,
         };
-        tracing::debug!(job = %route.0, error = %error, "migration stream ended");
+        tracing::debug!(job = %route.0, %error, "migration stream ended");
         *channel.last_error.borrow_mut() = error;
         sleep(backoff.next_delay()).await;
     }
@@ -438,19 +451,19 @@ impl TransferChannel {
     ///
     /// # Errors
     /// Returns the target's reason if it is not ready to receive.
-    fn on_ack(&self, ack: Receipt) -> Result<(), String> {
-        let status = ack.standing();
-        let has_lost = status == Standing::Lost
-            || status == Standing::Takes && !self.outbox.ack(ack.number);
+    fn on_ack(&self, ack: ChunkAck) -> Result<(), String> {
+        let status = ack.status();
+        let has_lost =
+            status == Status::Lost || status == Status::Accepting && !self.outbox.ack(ack.number);
         if has_lost {
             *self.lost.borrow_mut() = Some(ack.reason);
             return Ok(());
         }
-        if status == Standing::NotYet {
+        if status == Status::NotReady {
             return Err(ack.reason);
         }
         self.is_staged.set(true);
-        self.is_served.set(status == Standing::Serves);
+        self.is_served.set(status == Status::Serving);
         self.last_error.borrow_mut().clear();
         Ok(())
     }

@@ -37,8 +37,10 @@ pub(super) async fn run(ctx: &LeaderJobContext) {
             }
             TargetAction::Done => return,
         };
-        if ctx.shard.transition_slots(transition, (ctx.id, attempt), &slots).await != ProposalOutcome::Applied {
-            tracing::warn!(job = %ctx.id, transition = ?transition, "failed to apply a slot transition");
+        if ctx.shard.transition_slots(transition, (ctx.id, attempt), &slots).await
+            != ProposalOutcome::Applied
+        {
+            tracing::warn!(job = %ctx.id, ?transition, "failed to apply a slot transition");
             ctx.back_off().await;
         }
     }

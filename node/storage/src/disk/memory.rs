@@ -18,7 +18,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use self::state::State;
-use super::{Disk, DiskFile, DiskLock, OpenMode, IoPressure};
+use super::{Disk, DiskFile, DiskLock, IoPressure, OpenMode};
 
 /// An error to inject.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -1,5 +1,8 @@
 //! [`Disk`] on the operating system's file system.
-#![expect(clippy::disallowed_methods, reason = "the latency of a real disk is measured in real time")]
+#![expect(
+    clippy::disallowed_methods,
+    reason = "the latency of a real disk is measured in real time"
+)]
 
 use std::fs::{self, File, OpenOptions, TryLockError};
 use std::io;
@@ -9,7 +12,7 @@ use std::sync::LazyLock;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
-use super::{Disk, DiskFile, DiskLock, OpenMode, IoPressure, parent};
+use super::{Disk, DiskFile, DiskLock, IoPressure, OpenMode, parent};
 
 /// A write to the page cache takes microseconds. One that takes this long has blocked.
 const SLOW_WRITE_THRESHOLD: Duration = Duration::from_millis(3);

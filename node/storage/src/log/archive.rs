@@ -23,9 +23,9 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use super::error::LogError;
+use super::range::LogRange;
 use super::record::{self, Head, Record, RecordKind};
 use super::segment::{HEADER_BYTES, Header, Name, name, parse_name};
-use super::range::LogRange;
 use super::tail::{LogItem, LogTail};
 use super::watermark::Watermarks;
 use crate::disk::{Disk, DiskFile, OpenMode, replace_file};

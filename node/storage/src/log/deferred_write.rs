@@ -17,7 +17,7 @@ use super::Log;
 use super::record::{self, Head, Record};
 use super::segment::SegmentFile;
 use crate::disk::IoPressure;
-use crate::frame::{FramePosition, FrameChecksum};
+use crate::frame::{FrameChecksum, FramePosition};
 
 /// Size of one write, small enough that the checksummed bytes are still in the CPU cache.
 const CHUNK_BYTES: usize = 256 * 1024;

@@ -47,9 +47,7 @@ pub enum LogError {
         "{path}: not a segment of this log; move it away or choose another directory",
         path = path.display()
     )]
-    Foreign {
-        path: PathBuf,
-    },
+    Foreign { path: PathBuf },
     /// An earlier write or sync failed, so the end of the log is unknown.
     #[error("{path}: not written because an earlier attempt failed ({detail}); restart the node", path = path.display())]
     Failed {

@@ -56,7 +56,10 @@ pub(super) struct MarkWriter {
 
 impl MarkFile {
     /// Opens the file if it exists, and reads the newest mark in it, which is durable on return.
-    pub fn open(disk: &Arc<dyn Disk>, dir: &Path) -> Result<(MarkFile, Option<PurgeMark>), LogError> {
+    pub fn open(
+        disk: &Arc<dyn Disk>,
+        dir: &Path,
+    ) -> Result<(MarkFile, Option<PurgeMark>), LogError> {
         let path = dir.join(NAME);
         let mut marker = MarkWriter { path, file: None, count: 0, newest: None, is_closed: false };
         let path = &marker.path;

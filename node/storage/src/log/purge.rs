@@ -8,7 +8,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use super::error::LogError;
-use super::mark::{PurgeMark, MarkFile};
+use super::mark::{MarkFile, PurgeMark};
 use super::segment::{Segment, SegmentFile, Spare, spare_name};
 use crate::disk::Disk;
 

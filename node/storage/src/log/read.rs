@@ -18,7 +18,8 @@ impl Log {
         to_exclusive: u64,
         max_bytes: usize,
     ) -> Result<Vec<Record>, LogError> {
-        let mut batch = ReadBatch { records: Vec::new(), bytes_left: max_bytes as u64, full: false };
+        let mut batch =
+            ReadBatch { records: Vec::new(), bytes_left: max_bytes as u64, full: false };
         let (Some(first), Some((last, _))) = (self.first_index(), self.last) else {
             return Ok(batch.records);
         };

@@ -254,8 +254,8 @@ impl RecoveredLog {
                     let (head, _) = record::decode(body).map_err(damage)?;
                     self.apply(&head, segment, offset).map_err(damage)?;
                     self.synced = record::synced_before(body, offset);
-                    truncated |=
-                        head.kind == Kind::Truncate && recorded_len.is_some_and(|len| len <= offset);
+                    truncated |= head.kind == Kind::Truncate
+                        && recorded_len.is_some_and(|len| len <= offset);
                 }
                 Step::End => break None,
                 Step::Invalid(detail) => break Some(detail),
@@ -307,7 +307,11 @@ fn cut(segment: &mut Segment, len: u64, recycled: bool) -> Result<(), LogError> 
 
 /// Whether a valid record after offset `bad` proves that this offset had been synced. If so,
 /// invalid bytes there are corruption rather than a torn write.
-pub(super) fn is_proven_synced(segment: &Segment, bad: u64, next_index: u64) -> Result<bool, LogError> {
+pub(super) fn is_proven_synced(
+    segment: &Segment,
+    bad: u64,
+    next_index: u64,
+) -> Result<bool, LogError> {
     let index_max = next_index.max(segment.first).saturating_add(segment.len);
     let plausible = |offset: u64, body: &[u8]| {
         record::synced_before(body, offset) > bad
@@ -334,7 +338,11 @@ fn drop_empty_newest(log: &mut RecoveredLog) -> Result<(), LogError> {
 }
 
 /// The oldest segment must be the first ever, or follow what was purged.
-fn check_start(log: &RecoveredLog, header: Option<&Header>, leftovers: bool) -> Result<(), LogError> {
+fn check_start(
+    log: &RecoveredLog,
+    header: Option<&Header>,
+    leftovers: bool,
+) -> Result<(), LogError> {
     let (Some(header), Some(oldest)) = (header, log.segments.first()) else { return Ok(()) };
     let first_ever = header.previous.is_none() && !leftovers;
     let whole = match log.purged {
@@ -366,7 +374,8 @@ impl RecoveredLog {
     }
 
     fn truncate(&mut self, first_removed: u64) {
-        let kept = first_removed.checked_sub(1).filter(|kept| self.index.first_index() <= Some(*kept));
+        let kept =
+            first_removed.checked_sub(1).filter(|kept| self.index.first_index() <= Some(*kept));
         let term = kept.and_then(|kept| self.index.find(kept)).map(|(run, _)| run.term);
         let purged = self.purged.filter(|(purged, _)| *purged < first_removed);
         self.last = kept.zip(term).or(purged);

@@ -101,8 +101,16 @@ impl Segment {
         let file = disk.open(&path, mode).map_err(LogError::io("create the segment", &path))?;
         file.write_all_at(&header.encode(), 0)
             .map_err(LogError::io("write the header of the segment", &path))?;
-        let file = SegmentFile { disk: disk.clone(), path, file, is_name_durable: AtomicBool::new(false) };
-        Ok(Segment { first, sequence: life, relaxed, len: HEADER_BYTES as u64, base, file: Arc::new(file) })
+        let file =
+            SegmentFile { disk: disk.clone(), path, file, is_name_durable: AtomicBool::new(false) };
+        Ok(Segment {
+            first,
+            sequence: life,
+            relaxed,
+            len: HEADER_BYTES as u64,
+            base,
+            file: Arc::new(file),
+        })
     }
 
     /// Opens an existing file without reading its header.
@@ -115,7 +123,8 @@ impl Segment {
         let path = dir.join(name(first, sequence));
         let file = disk.open(&path, mode).map_err(LogError::io("open the segment", &path))?;
         let len = file.len().map_err(LogError::io("measure the segment", &path))?;
-        let file = SegmentFile { disk: disk.clone(), path, file, is_name_durable: AtomicBool::new(false) };
+        let file =
+            SegmentFile { disk: disk.clone(), path, file, is_name_durable: AtomicBool::new(false) };
         Ok(Segment { first, sequence, relaxed: false, len, base: 0, file: Arc::new(file) })
     }
 

@@ -20,9 +20,7 @@ pub enum LogItem {
     /// An entry.
     Record(Record),
     /// The entries from this index on were truncated.
-    Truncated {
-        from: u64,
-    },
+    Truncated { from: u64 },
 }
 
 /// Reads the segments in a directory incrementally, like `tail -f`.
@@ -116,7 +114,8 @@ impl LogTail {
             }
         }
         names.sort_unstable();
-        let begun = self.cursor.and_then(|(at, _)| names.iter().position(|(_, sequence)| *sequence == at));
+        let begun =
+            self.cursor.and_then(|(at, _)| names.iter().position(|(_, sequence)| *sequence == at));
         let before = names.partition_point(|(first, _)| *first <= self.from).saturating_sub(1);
         names.drain(..begun.unwrap_or(before));
         Ok(names)
@@ -155,9 +154,9 @@ fn read_segment(
                 Ok((head, _)) if head.kind == Kind::Truncate => {
                     LogItem::Truncated { from: head.index }
                 }
-                Ok((head, payload)) => {
-                    LogItem::Record(head.record(payload).expect("every record but a truncation is an entry"))
-                }
+                Ok((head, payload)) => LogItem::Record(
+                    head.record(payload).expect("every record but a truncation is an entry"),
+                ),
                 Err(detail) => return Ok((offset, StopReason::Invalid(detail))),
             },
             Step::End => return Ok((end, StopReason::EndOfFile)),

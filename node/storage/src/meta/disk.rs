@@ -25,7 +25,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use self::compact::Compactor;
 use super::{Meta, MetaError, MetaPairs};
-use crate::disk::{Disk, DiskFile, OpenMode, parent, replace_file, redirty};
+use crate::disk::{Disk, DiskFile, OpenMode, parent, redirty, replace_file};
 use crate::frame::{self, FramePosition, Reader, Step};
 
 const MAGIC: [u8; 12] = *b"QUORMET\n\x01\0\0\0";

@@ -78,7 +78,8 @@ fn open(
     }
     let meta = DiskMeta::open_with(Arc::clone(disk), &dir, compaction)?;
     if has_database {
-        remove_database(disk.as_ref(), &dir).map_err(io_error("remove the old database in", &dir))?;
+        remove_database(disk.as_ref(), &dir)
+            .map_err(io_error("remove the old database in", &dir))?;
         tracing::info!(dir = %dir.display(), "removed the legacy sled database");
     }
     Ok(meta)

@@ -62,10 +62,9 @@ impl fmt::Display for PlanError {
             }
             Self::DuplicateShard(shard) => write!(f, "shard {shard} is listed twice"),
             Self::EmptyShard(shard) => write!(f, "shard {shard} has no members"),
-            Self::TooManyMembers { shard, members } => write!(
-                f,
-                "shard {shard} has {members} members; the maximum is {SHARD_MEMBERS_MAX}"
-            ),
+            Self::TooManyMembers { shard, members } => {
+                write!(f, "shard {shard} has {members} members; the maximum is {SHARD_MEMBERS_MAX}")
+            }
             Self::UnknownMember { shard, node } => {
                 write!(f, "shard {shard} has the member {node}, which is not a node of the plan")
             }
@@ -92,12 +91,17 @@ impl fmt::Display for PlanError {
             }
             Self::DuplicateVoter(node) => write!(f, "the topology voter {node} is listed twice"),
             Self::FirstNodeMustVote(node) => {
-                write!(f, "the first node, {node}, bootstraps the topology group and must be a voter")
+                write!(
+                    f,
+                    "the first node, {node}, bootstraps the topology group and must be a voter"
+                )
             }
             Self::UnknownInvitee(node) => {
                 write!(f, "the invitation is for node {node}, which is not among its nodes")
             }
-            Self::InvalidSeed => f.write_str("the hash seed of an invitation must be 32 hexadecimal digits"),
+            Self::InvalidSeed => {
+                f.write_str("the hash seed of an invitation must be 32 hexadecimal digits")
+            }
             Self::TooFewNodes { nodes, per_shard } => {
                 write!(f, "{nodes} nodes are too few for one shard of {per_shard}")
             }
@@ -124,15 +128,9 @@ impl core::error::Error for PlanError {}
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum PlanWarning {
     /// The shard has an even number of members, and tolerates no more failures than with one fewer.
-    EvenShard {
-        shard: ShardId,
-        members: usize,
-    },
+    EvenShard { shard: ShardId, members: usize },
     /// The shard loses its quorum if this host fails.
-    HostHoldsMajority {
-        shard: ShardId,
-        host: String,
-    },
+    HostHoldsMajority { shard: ShardId, host: String },
 }
 
 impl fmt::Display for PlanWarning {

@@ -264,7 +264,9 @@ fn check_members_of(
     for &node in &planned.members {
         match shard_by_node.get(&node) {
             None => return Err(PlanError::UnknownMember { shard, node }),
-            Some(home) if *home != shard => return Err(PlanError::MemberOfOtherShard { shard, node }),
+            Some(home) if *home != shard => {
+                return Err(PlanError::MemberOfOtherShard { shard, node });
+            }
             Some(_) if !seen_members.insert(node) => {
                 return Err(PlanError::DuplicateMember { shard, node });
             }

@@ -58,7 +58,11 @@ fn desired_voter_count(nodes: usize) -> usize {
     }
 }
 
-fn add_missing_voters<'a>(chosen: &mut Vec<&'a Node>, nodes: &[&'a Node], is_alive: impl Fn(NodeId) -> bool) {
+fn add_missing_voters<'a>(
+    chosen: &mut Vec<&'a Node>,
+    nodes: &[&'a Node],
+    is_alive: impl Fn(NodeId) -> bool,
+) {
     while chosen.len() < desired_voter_count(nodes.len()) {
         let cost = |node: &Node| {
             let alike = |same: fn(&Node, &Node) -> bool| {

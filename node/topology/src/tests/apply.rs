@@ -6,11 +6,11 @@ use alloc::{format, vec};
 
 use proptest::prelude::*;
 
-use super::{address, job, nine_node_topology, nine_nodes, node, range, shard, describe};
+use super::{address, describe, job, nine_node_topology, nine_nodes, node, range, shard};
 use crate::migration::{MigrationSpec, Phase, Side, Step};
 use crate::{
-    Change, Epoch, FINISHED_JOBS_MAX, Functions, Node, ChangeOutcome, Plan, REMOVED_USERS_MAX, ShardId,
-    Slot, SlotRange, Term, ByteString, Topology, USERS_BYTES_MAX, UserChange,
+    ByteString, Change, ChangeOutcome, Epoch, FINISHED_JOBS_MAX, Functions, Node, Plan,
+    REMOVED_USERS_MAX, ShardId, Slot, SlotRange, Term, Topology, USERS_BYTES_MAX, UserChange,
 };
 
 fn owner(topology: &Topology, number: u16) -> Option<ShardId> {
@@ -108,7 +108,10 @@ fn nodes_and_shards_are_added_updated_and_removed() {
     let refused: [(Change, String); 8] = [
         (Change::AddNode(new(50, 4)), format!("unknown shard {}", shard(4))),
         (Change::AddNode(new(1, 1)), format!("node {} is already in the cluster", node(1))),
-        (Change::AddNode(new(50, 2)), format!("shard {} has not elected its first leader", shard(2))),
+        (
+            Change::AddNode(new(50, 2)),
+            format!("shard {} has not elected its first leader", shard(2)),
+        ),
         (Change::AddShard(new(50, 1)), format!("shard {} is already in the cluster", shard(1))),
         (Change::AddShard(new(1, 4)), format!("node {} is already in the cluster", node(1))),
         (
@@ -142,7 +145,10 @@ fn nodes_and_shards_are_added_updated_and_removed() {
         Change::RemoveNode { node: node(61) },
     ];
     for change in accepted {
-        assert!(matches!(topology.apply(change.clone()), ChangeOutcome::Applied { .. }), "{change:?}");
+        assert!(
+            matches!(topology.apply(change.clone()), ChangeOutcome::Applied { .. }),
+            "{change:?}"
+        );
     }
     assert!(!topology.voters().is_empty(), "others were chosen");
     assert_eq!(topology.shard(shard(4)), None, "the shard is removed with its last node");
@@ -186,7 +192,10 @@ fn only_unowned_slots_can_be_assigned() {
     };
     assert_eq!(describe(&topology.apply(assign(2, &[]))), "no slots specified");
     let all_twice = [SlotRange::ALL, SlotRange::ALL];
-    assert_eq!(describe(&topology.apply(assign(2, &all_twice))), "a slot is specified more than once");
+    assert_eq!(
+        describe(&topology.apply(assign(2, &all_twice))),
+        "a slot is specified more than once"
+    );
     let taken = format!("slot 5 is owned by shard {}", shard(1));
     assert_eq!(describe(&topology.apply(assign(2, &[range(5, 6)]))), taken);
     assert_eq!(topology.apply(assign(1, &[range(5, 6)])), ChangeOutcome::Unchanged);
@@ -335,14 +344,26 @@ fn set_functions_is_compare_and_swap() {
         Change::SetFunctions(Functions { version, origin: shard(origin), libraries })
     };
     let follow = |number, version| Change::FollowFunctions { shard: shard(number), version };
-    assert_eq!(describe(&topology.apply(set(2, 1, "a"))), "function version conflict: the current version is 0");
-    assert_eq!(describe(&topology.apply(follow(1, 1))), "function version conflict: the current version is 0");
+    assert_eq!(
+        describe(&topology.apply(set(2, 1, "a"))),
+        "function version conflict: the current version is 0"
+    );
+    assert_eq!(
+        describe(&topology.apply(follow(1, 1))),
+        "function version conflict: the current version is 0"
+    );
     assert!(describe(&topology.apply(set(1, 9, "a"))).contains("unknown shard"));
     assert_eq!(topology.apply(set(1, 1, "a")), ChangeOutcome::Applied { epoch: Epoch(3) });
     // An identical retry succeeds; any other change with the same version conflicts.
     assert_eq!(topology.apply(set(1, 1, "a")), ChangeOutcome::Unchanged);
-    assert_eq!(describe(&topology.apply(set(1, 2, "a"))), "function version conflict: the current version is 1");
-    assert_eq!(describe(&topology.apply(set(1, 1, "b"))), "function version conflict: the current version is 1");
+    assert_eq!(
+        describe(&topology.apply(set(1, 2, "a"))),
+        "function version conflict: the current version is 1"
+    );
+    assert_eq!(
+        describe(&topology.apply(set(1, 1, "b"))),
+        "function version conflict: the current version is 1"
+    );
     assert_eq!(topology.apply(follow(2, 1)), ChangeOutcome::Applied { epoch: Epoch(3) });
     assert_eq!(topology.apply(follow(2, 1)), ChangeOutcome::Unchanged);
     assert_eq!(topology.apply(set(2, 2, "b")), ChangeOutcome::Applied { epoch: Epoch(3) });
@@ -389,7 +410,9 @@ fn user_size_and_tombstones_are_bounded() {
     let half = "x".repeat(USERS_BYTES_MAX / 2);
     topology.apply(users(1, &[("al", &half)], &[]));
     let before = topology.clone();
-    assert!(describe(&topology.apply(users(2, &[("bo", &half)], &[]))).contains("exceed the limit"));
+    assert!(
+        describe(&topology.apply(users(2, &[("bo", &half)], &[]))).contains("exceed the limit")
+    );
     assert_eq!(topology, before);
     let names: Vec<String> = (0..=REMOVED_USERS_MAX).map(|number| format!("{number}")).collect();
     topology.apply(users(2, &[], &names.iter().map(String::as_str).collect::<Vec<_>>()));

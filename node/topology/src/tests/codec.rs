@@ -10,7 +10,7 @@ use super::apply::any_change;
 use super::{job, nine_node_topology, nine_nodes, node, range, shard};
 use crate::codec::{CHANGE_BYTES_MAX, FORMAT_VERSION};
 use crate::migration::MigrationSpec;
-use crate::{Change, DecodeError, Functions, Secret, Term, ByteString, Topology, UserChange};
+use crate::{ByteString, Change, DecodeError, Functions, Secret, Term, Topology, UserChange};
 
 fn versioned(json: &str) -> Vec<u8> {
     let mut bytes = vec![1];
@@ -115,7 +115,11 @@ fn inconsistent_snapshot_is_rejected() {
             r#""members":["#.into(),
             "a member is unknown, or a node has no shard",
         ),
-        (format!(r#""shard":"{s1}""#), format!(r#""shard":"{s2}""#), "a node is not a member of its own shard"),
+        (
+            format!(r#""shard":"{s1}""#),
+            format!(r#""shard":"{s2}""#),
+            "a node is not a member of its own shard",
+        ),
         (
             r#""shards":["#.into(),
             format!(r#""removed":["{n1}"],"shards":["#),

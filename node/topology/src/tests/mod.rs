@@ -2,17 +2,17 @@
 
 mod apply;
 mod codec;
+mod leader_balance;
 mod plan;
 mod planner;
 mod routing;
-mod leader_balance;
 
 use alloc::format;
 use alloc::vec::Vec;
 
 use crate::{
-    Address, Change, ClusterId, JobId, NodeId, ChangeOutcome, Plan, PlanOptions, ShardId, SlotRange,
-    Topology,
+    Address, Change, ChangeOutcome, ClusterId, JobId, NodeId, Plan, PlanOptions, ShardId,
+    SlotRange, Topology,
 };
 
 fn node(number: u8) -> NodeId {

@@ -43,13 +43,22 @@ fn validate_reports_each_violation() {
                 n(2)
             ),
         ),
-        (validation_error(|plan| plan.nodes[1].host.clear()), format!("node {}: the host is empty", n(2))),
+        (
+            validation_error(|plan| plan.nodes[1].host.clear()),
+            format!("node {}: the host is empty", n(2)),
+        ),
         (
             validation_error(|plan| plan.nodes[1].port = plan.nodes[0].bus_port),
             format!("nodes {} and {} both have the address 10.0.0.1:17001", n(1), n(2)),
         ),
-        (validation_error(|plan| plan.shards[1].id = shard(1)), format!("shard {} is listed twice", s(1))),
-        (validation_error(|plan| plan.shards[1].members.clear()), format!("shard {} has no members", s(2))),
+        (
+            validation_error(|plan| plan.shards[1].id = shard(1)),
+            format!("shard {} is listed twice", s(1)),
+        ),
+        (
+            validation_error(|plan| plan.shards[1].members.clear()),
+            format!("shard {} has no members", s(2)),
+        ),
         (
             validation_error(|plan| plan.shards[1].members = [node(2); 6].into()),
             format!("shard {} has 6 members; the maximum is 5", s(2)),
@@ -201,7 +210,11 @@ fn only_recipient_can_open_sealed_plan() {
     let [mine, other] = [1, 2].map(|number| PlanKey::new([number; 32]));
     let sealed = plan.sealed(&mine.public(), [3; 32]).expect("it is a key");
     assert_eq!(mine.read(sealed.as_bytes()), Ok(plan.clone()));
-    assert_eq!(mine.read(plan.to_json().as_bytes()), Ok(plan.clone()), "plain JSON is accepted too");
+    assert_eq!(
+        mine.read(plan.to_json().as_bytes()),
+        Ok(plan.clone()),
+        "plain JSON is accepted too"
+    );
     assert_eq!(other.read(sealed.as_bytes()), Err(PlanError::DecryptionFailed));
     let mut damaged = sealed.into_bytes();
     damaged[60] ^= 1;

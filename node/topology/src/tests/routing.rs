@@ -91,7 +91,10 @@ fn leader_with_highest_term_wins() {
     hints.record_leader(shard(9), node(1), Term(1));
     topology.apply(Change::RemoveNode { node: node(90) });
     hints.retain_known(&topology);
-    assert!(hints.record_leader(shard(9), node(1), Term(0)), "hints for a removed shard are dropped");
+    assert!(
+        hints.record_leader(shard(9), node(1), Term(0)),
+        "hints for a removed shard are dropped"
+    );
 }
 
 #[test]

@@ -4,8 +4,8 @@ use std::fs;
 use std::net::SocketAddr;
 
 use quoris_resp::encode_command;
-use quoris_tests::node::Node;
 use quoris_tests::client::query_text;
+use quoris_tests::node::Node;
 
 use super::servers::{dir_of, items, ok, until_info};
 use super::writes::UNSUPPORTED;
@@ -133,7 +133,10 @@ fn only_a_truncated_tail_is_dropped_and_only_if_allowed() {
     for tail in [&b"*3\r\n$3\r\nSET\r\n$1\r\nb"[..], &aof(&["MULTI", "SET b 1"])] {
         let files = [("appendonly.aof", &[&whole, tail].concat()[..])];
         let node = start(&files, &[]);
-        assert_eq!(["EXISTS a", "EXISTS b"].map(|line| query_text(node.address(), line)), ["1", "0"]);
+        assert_eq!(
+            ["EXISTS a", "EXISTS b"].map(|line| query_text(node.address(), line)),
+            ["1", "0"]
+        );
         assert!(node.log().contains("truncated write"), "{}", node.log());
         assert_refused(&files, &["--aof-load-truncated", "no"], "ends in the middle of a write");
     }

@@ -1,15 +1,15 @@
 //! `cluster-cli import` and `export`.
 
 use quoris_engine::Rng;
+use quoris_tests::client::{RespConnection, query_text};
 use quoris_tests::cluster::Cluster;
 use quoris_tests::node::Node;
 use quoris_tests::subprocess::cli;
-use quoris_tests::client::{RespConnection, query_text};
 use quoris_tests::{migration, wait};
 
 use super::servers::{
-    Client, ForeignCluster, Product, BackgroundCli, assert_failure, assert_same, assert_success, ok, seeds,
-    until_info,
+    BackgroundCli, Client, ForeignCluster, Product, assert_failure, assert_same, assert_success,
+    ok, seeds, until_info,
 };
 use super::writes::Writes;
 
@@ -55,9 +55,10 @@ fn import_follows_topology_changes(product: Product) {
                     old.end_migration(&old.slot_of("classic"), 0, 1);
                 }
                 "atomic" => old.migrate_atomically("atomic", 0, 1),
-                "flushed" => {
-                    drop(query_text(old.at(0), &format!("CLUSTER FLUSHSLOT {}", old.slot_of("flushed"))))
-                }
+                "flushed" => drop(query_text(
+                    old.at(0),
+                    &format!("CLUSTER FLUSHSLOT {}", old.slot_of("flushed")),
+                )),
                 _ => add_shard(&mut new, "atomic"),
             }
             let tag = tags[rng.below(tags.len())];
@@ -168,7 +169,10 @@ fn import_fails_if_data_cannot_arrive() {
         import.until_following();
         ok(old, command);
         assert_failure(import.finish(), "RESTORE k (database 0)");
-        assert_failure(BackgroundCli::start("import", old, new, &["--cut-over"]).finish(), "not supported");
+        assert_failure(
+            BackgroundCli::start("import", old, new, &["--cut-over"]).finish(),
+            "not supported",
+        );
         ok(old, "DEL k");
     }
     // The source is demoted, so its master takes writes that a pause would not stop.

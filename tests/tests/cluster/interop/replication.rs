@@ -3,9 +3,9 @@
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::{SocketAddr, TcpListener, TcpStream};
 
+use quoris_tests::client::{RespConnection, info, query_text};
 use quoris_tests::node::Node;
 use quoris_tests::wait;
-use quoris_tests::client::{RespConnection, info, query_text};
 
 use super::files::{copy_aof, rdb_with_skipped_parts};
 use super::servers::{ForeignCluster, Product, assert_same, ok, seeds, until_info};
@@ -117,9 +117,12 @@ fn keys_and_fields_never_expire_on_the_replicas_clock() {
         "SET last 1",
     ];
     let (mut node, _master) = scripted_master(&file, &stream);
-    wait::until("all has arrived", || (query_text(node.address(), "GET last") == "1").then_some(()));
+    wait::until("all has arrived", || {
+        (query_text(node.address(), "GET last") == "1").then_some(())
+    });
     for _ in 0..2 {
-        let values = ["GET saved", "GET written", "HGET hash f"].map(|it| query_text(node.address(), it));
+        let values =
+            ["GET saved", "GET written", "HGET hash f"].map(|it| query_text(node.address(), it));
         assert_eq!(values, ["v", "2", "2"]);
         node.kill();
         node.restart();
@@ -182,7 +185,8 @@ fn a_cluster_master_is_followed_while_slots_come_and_go() {
         for (at, node) in nodes.iter().enumerate() {
             wait::until("the node has the master's keys", || {
                 until_caught_up(node, old.at(at));
-                (query_text(node.address(), "DBSIZE") == query_text(old.at(at), "DBSIZE")).then_some(())
+                (query_text(node.address(), "DBSIZE") == query_text(old.at(at), "DBSIZE"))
+                    .then_some(())
             });
             assert_same(&[old.at(at)], &[node.address()]);
         }

@@ -7,10 +7,10 @@ use std::path::PathBuf;
 use std::process::{Child, Command};
 
 use quoris_resp::Reply;
+use quoris_tests::client::{RespConnection, info, query, query_text, text};
 use quoris_tests::oracle::Redis;
 use quoris_tests::ports::free_port;
 use quoris_tests::subprocess::run;
-use quoris_tests::client::{RespConnection, query, info, query_text, text};
 use quoris_tests::{binaries, wait};
 use tempfile::TempDir;
 
@@ -191,7 +191,12 @@ pub struct BackgroundCli {
 }
 
 impl BackgroundCli {
-    pub fn start(command: &str, from: SocketAddr, to: SocketAddr, options: &[&str]) -> BackgroundCli {
+    pub fn start(
+        command: &str,
+        from: SocketAddr,
+        to: SocketAddr,
+        options: &[&str],
+    ) -> BackgroundCli {
         let dir = TempDir::new().unwrap();
         let output = File::create(dir.path().join("output")).unwrap();
         let mut tool = Command::new(binaries::cli());

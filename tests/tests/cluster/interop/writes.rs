@@ -5,8 +5,8 @@ use std::net::SocketAddr;
 
 use quoris_engine::Rng;
 use quoris_resp::{Reply, encode_command};
-use quoris_tests::oracle::Redis;
 use quoris_tests::client::{info, query_text, text};
+use quoris_tests::oracle::Redis;
 
 use super::servers::{Client, Product, items, ok};
 

@@ -36,10 +36,15 @@ const DELETE: Command = Command {
 
 /// FUNCTION DUMP
 const DUMP: Command = Command {
-    spec: Spec::new("dump", Group::Scripting, "7.0.0", "Serializes all libraries into one payload.")
-        .sub_args(&[])
-        .complexity("O(N) where N is the number of functions")
-        .flags(Flags::NOSCRIPT),
+    spec: Spec::new(
+        "dump",
+        Group::Scripting,
+        "7.0.0",
+        "Serializes all libraries into one payload.",
+    )
+    .sub_args(&[])
+    .complexity("O(N) where N is the number of functions")
+    .flags(Flags::NOSCRIPT),
     run: Run::Read(dump),
 };
 
@@ -57,8 +62,7 @@ const FLUSH: Command = Command {
 };
 
 /// FUNCTION HELP
-const HELP: Command =
-    Command { spec: help::spec(Group::Scripting, "7.0.0"), run: Run::Read(help) };
+const HELP: Command = Command { spec: help::spec(Group::Scripting, "7.0.0"), run: Run::Read(help) };
 
 /// FUNCTION KILL
 const KILL: Command = Command {
@@ -117,10 +121,15 @@ const RESTORE: Command = Command {
 
 /// FUNCTION STATS
 const STATS: Command = Command {
-    spec: Spec::new("stats", Group::Scripting, "7.0.0", "Returns the running function and library statistics.")
-        .sub_args(&[])
-        .flags(Flags::NOSCRIPT.or(Flags::ALLOW_BUSY))
-        .tips(&["nondeterministic_output", "request_policy:all_shards", "response_policy:special"]),
+    spec: Spec::new(
+        "stats",
+        Group::Scripting,
+        "7.0.0",
+        "Returns the running function and library statistics.",
+    )
+    .sub_args(&[])
+    .flags(Flags::NOSCRIPT.or(Flags::ALLOW_BUSY))
+    .tips(&["nondeterministic_output", "request_policy:all_shards", "response_policy:special"]),
     run: Run::Read(stats),
 };
 

@@ -11,15 +11,20 @@ use crate::spec::{Flags, Group, KeyAccess, Spec, block, double, key, string};
 
 /// GEOADD key [NX | XX] [CH] longitude latitude member [longitude latitude member …]
 pub(super) const GEOADD: Command = Command {
-    spec: Spec::new("geoadd", Group::Geo, "3.2.0", "Adds or updates members of a geospatial index.")
-        .args(&[
-            key("key").access(KeyAccess::MODIFY),
-            sorted_sets::CONDITION,
-            sorted_sets::CHANGE,
-            block("data", &[double("longitude"), double("latitude"), string("member")]).multiple(),
-        ])
-        .complexity("O(log N) for each member")
-        .flags(Flags::DENYOOM),
+    spec: Spec::new(
+        "geoadd",
+        Group::Geo,
+        "3.2.0",
+        "Adds or updates members of a geospatial index.",
+    )
+    .args(&[
+        key("key").access(KeyAccess::MODIFY),
+        sorted_sets::CONDITION,
+        sorted_sets::CHANGE,
+        block("data", &[double("longitude"), double("latitude"), string("member")]).multiple(),
+    ])
+    .complexity("O(log N) for each member")
+    .flags(Flags::DENYOOM),
     run: Run::Write(geoadd),
 };
 

@@ -20,17 +20,27 @@ pub(super) const GEODIST: Command = Command {
 
 /// GEOHASH key [member …]
 pub(super) const GEOHASH: Command = Command {
-    spec: Spec::new("geohash", Group::Geo, "3.2.0", "Returns the standard geohash strings of members.")
-        .args(&[key("key"), string("member").multiple().optional()])
-        .complexity("O(1) for each member"),
+    spec: Spec::new(
+        "geohash",
+        Group::Geo,
+        "3.2.0",
+        "Returns the standard geohash strings of members.",
+    )
+    .args(&[key("key"), string("member").multiple().optional()])
+    .complexity("O(1) for each member"),
     run: Run::Read(geohash),
 };
 
 /// GEOPOS key [member …]
 pub(super) const GEOPOS: Command = Command {
-    spec: Spec::new("geopos", Group::Geo, "3.2.0", "Returns the longitude and latitude of members.")
-        .args(&[key("key"), string("member").multiple().optional()])
-        .complexity("O(1) for each member"),
+    spec: Spec::new(
+        "geopos",
+        Group::Geo,
+        "3.2.0",
+        "Returns the longitude and latitude of members.",
+    )
+    .args(&[key("key"), string("member").multiple().optional()])
+    .complexity("O(1) for each member"),
     run: Run::Read(geopos),
 };
 

@@ -85,8 +85,12 @@ pub(super) const GEORADIUSBYMEMBER: Command = Command {
 /// `GEORADIUS_RO` key longitude latitude radius M | KM | FT | MI
 /// [WITHCOORD] [WITHDIST] [WITHHASH] [COUNT count [ANY]] [ASC | DESC]
 pub(super) const GEORADIUS_RO: Command = Command {
-    spec: spec("georadius_ro", "3.2.10", "Returns the members within a radius of a point. Superseded by GEOSEARCH.")
-        .args(&grammar::<10>(POINT)),
+    spec: spec(
+        "georadius_ro",
+        "3.2.10",
+        "Returns the members within a radius of a point. Superseded by GEOSEARCH.",
+    )
+    .args(&grammar::<10>(POINT)),
     run: Run::Read(georadius_ro),
 };
 

@@ -14,7 +14,7 @@ use crate::effects::EventClass;
 use crate::error::Result;
 use crate::growth::SORTED_SET_OVERHEAD;
 use crate::keyspace::Value;
-use crate::types::geohash::{Point, BoundingBox, Shape, cover};
+use crate::types::geohash::{BoundingBox, Point, Shape, cover};
 use crate::types::{ScoredMember, SortedSet, SortedSetTuning};
 use crate::version::REDIS_8_8;
 

@@ -48,9 +48,14 @@ pub(super) const SEARCH_COST: &str =
 /// BYRADIUS radius unit | BYBOX width height unit
 /// [ASC | DESC] [COUNT count [ANY]] [WITHCOORD] [WITHDIST] [WITHHASH]
 pub(super) const GEOSEARCH: Command = Command {
-    spec: Spec::new("geosearch", Group::Geo, "6.2.0", "Returns the members within a circle or box.")
-        .args(&[key("key"), FROM, BY, ORDER, COUNT, WITH_POINT, WITH_DISTANCE, WITH_HASH])
-        .complexity(SEARCH_COST),
+    spec: Spec::new(
+        "geosearch",
+        Group::Geo,
+        "6.2.0",
+        "Returns the members within a circle or box.",
+    )
+    .args(&[key("key"), FROM, BY, ORDER, COUNT, WITH_POINT, WITH_DISTANCE, WITH_HASH])
+    .complexity(SEARCH_COST),
     run: Run::Read(geosearch),
 };
 

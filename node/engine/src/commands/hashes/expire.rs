@@ -2,8 +2,8 @@
 
 use super::FIELDS;
 use crate::command::{Command, Run};
-use crate::commands::field_expiry::{CONDITION, expire, persist};
 use crate::commands::expiry_options::TimeUnit;
+use crate::commands::field_expiry::{CONDITION, expire, persist};
 use crate::spec::{Arg, Flags, Group, KeyAccess, Spec, integer, key, unix_time};
 use crate::types::Hash;
 
@@ -24,10 +24,15 @@ pub(super) const HEXPIRE: Command = Command {
 
 /// HPEXPIRE key milliseconds [NX | XX | GT | LT] FIELDS numfields field [field …]
 pub(super) const HPEXPIRE: Command = Command {
-    spec: Spec::new("hpexpire", Group::Hash, "7.4.0", "Sets the TTL of hash fields in milliseconds.")
-        .args(&[KEY, integer("milliseconds"), CONDITION, FIELDS])
-        .complexity(COMPLEXITY)
-        .flags(FLAGS),
+    spec: Spec::new(
+        "hpexpire",
+        Group::Hash,
+        "7.4.0",
+        "Sets the TTL of hash fields in milliseconds.",
+    )
+    .args(&[KEY, integer("milliseconds"), CONDITION, FIELDS])
+    .complexity(COMPLEXITY)
+    .flags(FLAGS),
     run: Run::Write(|cx, args, reply| {
         expire::<Hash>(cx, args, reply, TimeUnit::Milliseconds, "hpexpire")
     }),
@@ -35,10 +40,15 @@ pub(super) const HPEXPIRE: Command = Command {
 
 /// HEXPIREAT key unix-time-seconds [NX | XX | GT | LT] FIELDS numfields field [field …]
 pub(super) const HEXPIREAT: Command = Command {
-    spec: Spec::new("hexpireat", Group::Hash, "7.4.0", "Sets the expiration time of hash fields to a Unix timestamp in seconds.")
-        .args(&[KEY, unix_time("unix-time-seconds"), CONDITION, FIELDS])
-        .complexity(COMPLEXITY)
-        .flags(FLAGS),
+    spec: Spec::new(
+        "hexpireat",
+        Group::Hash,
+        "7.4.0",
+        "Sets the expiration time of hash fields to a Unix timestamp in seconds.",
+    )
+    .args(&[KEY, unix_time("unix-time-seconds"), CONDITION, FIELDS])
+    .complexity(COMPLEXITY)
+    .flags(FLAGS),
     run: Run::Write(|cx, args, reply| {
         expire::<Hash>(cx, args, reply, TimeUnit::UnixSeconds, "hexpireat")
     }),
@@ -46,10 +56,15 @@ pub(super) const HEXPIREAT: Command = Command {
 
 /// HPEXPIREAT key unix-time-milliseconds [NX | XX | GT | LT] FIELDS numfields field [field …]
 pub(super) const HPEXPIREAT: Command = Command {
-    spec: Spec::new("hpexpireat", Group::Hash, "7.4.0", "Sets the expiration time of hash fields to a Unix timestamp in milliseconds.")
-        .args(&[KEY, unix_time("unix-time-milliseconds"), CONDITION, FIELDS])
-        .complexity(COMPLEXITY)
-        .flags(FLAGS),
+    spec: Spec::new(
+        "hpexpireat",
+        Group::Hash,
+        "7.4.0",
+        "Sets the expiration time of hash fields to a Unix timestamp in milliseconds.",
+    )
+    .args(&[KEY, unix_time("unix-time-milliseconds"), CONDITION, FIELDS])
+    .complexity(COMPLEXITY)
+    .flags(FLAGS),
     run: Run::Write(|cx, args, reply| {
         expire::<Hash>(cx, args, reply, TimeUnit::UnixMilliseconds, "hpexpireat")
     }),

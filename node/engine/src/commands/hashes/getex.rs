@@ -5,9 +5,9 @@ use quoris_resp::Writer;
 
 use super::{FIELDS, limits};
 use crate::command::{Args, Command, Run};
-use crate::commands::field_expiry_options::{Grammar, ONE_EXPIRY_OR_KEEPTTL, Options};
 use crate::commands::elements;
 use crate::commands::expiry_options::{EXPIRATION_OR_KEEPTTL, EXPIRATION_OR_PERSIST};
+use crate::commands::field_expiry_options::{Grammar, ONE_EXPIRY_OR_KEEPTTL, Options};
 use crate::context::{Expiry, WriteCx};
 use crate::effects::EventClass;
 use crate::error::{CommandError, Result};
@@ -65,7 +65,9 @@ fn hgetex(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resul
     if requested.len() > 1
         && let Some(hash) = cx.get::<Hash>(&key)?
     {
-        cx.check_transient(requested.clone().filter_map(|it| hash.at(now_ms).get(it)).map(text_len))?;
+        cx.check_transient(
+            requested.clone().filter_map(|it| hash.at(now_ms).get(it)).map(text_len),
+        )?;
     }
     reply.array(requested.len());
     let Some(hash) = cx.hash_mut(&key, requested.clone())? else {
@@ -139,7 +141,10 @@ fn hsetex(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resul
     let names = args.range(options.part_args.clone()).step_by(2);
     let hash = cx.hash_mut(&key, names.clone())?;
     let exists = |field| hash.as_ref().is_some_and(|hash| hash.at(now_ms).contains(field));
-    if options.exist.is_some_and(|must_exist| names.clone().any(|field| exists(field) != must_exist)) {
+    if options
+        .exist
+        .is_some_and(|must_exist| names.clone().any(|field| exists(field) != must_exist))
+    {
         reply.integer(0);
         return Ok(());
     }

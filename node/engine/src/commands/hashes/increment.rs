@@ -16,19 +16,31 @@ use crate::types::Element;
 
 /// HINCRBY key field increment
 pub(super) const HINCRBY: Command = Command {
-    spec: Spec::new("hincrby", Group::Hash, "2.0.0", "Increments the value of a field by an integer.")
-        .args(&[key("key").access(KeyAccess::UPDATE), string("field"), integer("increment")])
-        .flags(Flags::DENYOOM.or(Flags::FAST)),
+    spec: Spec::new(
+        "hincrby",
+        Group::Hash,
+        "2.0.0",
+        "Increments the value of a field by an integer.",
+    )
+    .args(&[key("key").access(KeyAccess::UPDATE), string("field"), integer("increment")])
+    .flags(Flags::DENYOOM.or(Flags::FAST)),
     run: Run::Write(hincrby),
 };
 
 /// HINCRBYFLOAT key field increment
 pub(super) const HINCRBYFLOAT: Command = Command {
-    spec: Spec::new("hincrbyfloat", Group::Hash, "2.6.0", "Increments the value of a field by a floating-point number.")
-        .args(&[key("key").access(KeyAccess::UPDATE), string("field"), double("increment")])
-        .differs("Uses exact decimal arithmetic, whereas Redis rounds to `long double`. Values are \
-         limited to the range of a double.")
-        .flags(Flags::DENYOOM.or(Flags::FAST)),
+    spec: Spec::new(
+        "hincrbyfloat",
+        Group::Hash,
+        "2.6.0",
+        "Increments the value of a field by a floating-point number.",
+    )
+    .args(&[key("key").access(KeyAccess::UPDATE), string("field"), double("increment")])
+    .differs(
+        "Uses exact decimal arithmetic, whereas Redis rounds to `long double`. Values are \
+         limited to the range of a double.",
+    )
+    .flags(Flags::DENYOOM.or(Flags::FAST)),
     run: Run::Write(hincrbyfloat),
 };
 

@@ -4,8 +4,8 @@ use quoris_resp::Writer;
 
 use super::FIELDS;
 use crate::command::{Args, Command, Run};
-use crate::commands::field_expiry::first_part_index;
 use crate::commands::elements;
+use crate::commands::field_expiry::first_part_index;
 use crate::context::WriteCx;
 use crate::effects::EventClass;
 use crate::error::Result;

@@ -11,15 +11,13 @@ use crate::spec::{Group, token};
 
 /// HSCAN key cursor [MATCH pattern] [COUNT count] [NOVALUES]
 pub(super) const HSCAN: Command = Command {
-    spec: scanning::spec("hscan", Group::Hash, "Iterates over the fields of a hash.").args(
-        &[
-            scanning::KEY,
-            scanning::CURSOR,
-            scanning::MATCH,
-            scanning::COUNT,
-            token("novalues", "NOVALUES").optional(),
-        ],
-    ),
+    spec: scanning::spec("hscan", Group::Hash, "Iterates over the fields of a hash.").args(&[
+        scanning::KEY,
+        scanning::CURSOR,
+        scanning::MATCH,
+        scanning::COUNT,
+        token("novalues", "NOVALUES").optional(),
+    ]),
     run: Run::Read(hscan),
 };
 

@@ -20,11 +20,16 @@ pub(super) const HTTL: Command = Command {
 
 /// HPTTL key FIELDS numfields field [field …]
 pub(super) const HPTTL: Command = Command {
-    spec: Spec::new("hpttl", Group::Hash, "7.4.0", "Returns the TTL of hash fields in milliseconds.")
-        .tips(&["nondeterministic_output"])
-        .args(&[key("key").access(KeyAccess::READ), FIELDS])
-        .complexity(COMPLEXITY)
-        .flags(Flags::FAST),
+    spec: Spec::new(
+        "hpttl",
+        Group::Hash,
+        "7.4.0",
+        "Returns the TTL of hash fields in milliseconds.",
+    )
+    .tips(&["nondeterministic_output"])
+    .args(&[key("key").access(KeyAccess::READ), FIELDS])
+    .complexity(COMPLEXITY)
+    .flags(Flags::FAST),
     run: Run::Read(|cx, args, reply| reply_ttls::<Hash>(cx, args, reply, |at, now| at - now)),
 };
 
@@ -39,7 +44,9 @@ pub(super) const HEXPIRETIME: Command = Command {
     .args(&[key("key").access(KeyAccess::READ), FIELDS])
     .complexity(COMPLEXITY)
     .flags(Flags::FAST),
-    run: Run::Read(|cx, args, reply| reply_ttls::<Hash>(cx, args, reply, |at, _| at.div_ceil(1000))),
+    run: Run::Read(|cx, args, reply| {
+        reply_ttls::<Hash>(cx, args, reply, |at, _| at.div_ceil(1000))
+    }),
 };
 
 /// HPEXPIRETIME key FIELDS numfields field [field …]

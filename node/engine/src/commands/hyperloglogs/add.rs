@@ -24,19 +24,14 @@ pub(super) const PFADD: Command = Command {
 
 /// PFMERGE destkey [sourcekey …]
 pub(super) const PFMERGE: Command = Command {
-    spec: Spec::new(
-        "pfmerge",
-        Group::HyperLogLog,
-        "2.8.9",
-        "Merges HyperLogLogs into one.",
-    )
-    .args(&[
-        key("destkey").access(KeyAccess::UPDATE),
-        key("sourcekey").multiple().optional().access(KeyAccess::READ),
-    ])
-    .complexity("O(N) for N sources")
-    .flags(Flags::DENYOOM)
-    .growth(Growth::Selects),
+    spec: Spec::new("pfmerge", Group::HyperLogLog, "2.8.9", "Merges HyperLogLogs into one.")
+        .args(&[
+            key("destkey").access(KeyAccess::UPDATE),
+            key("sourcekey").multiple().optional().access(KeyAccess::READ),
+        ])
+        .complexity("O(N) for N sources")
+        .flags(Flags::DENYOOM)
+        .growth(Growth::Selects),
     run: Run::Write(pfmerge),
 };
 

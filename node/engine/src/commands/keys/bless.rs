@@ -13,7 +13,7 @@ use crate::context::{ReadCx, WriteCx};
 use crate::effects::EventClass;
 use crate::error::{NO_SUCH_KEY, Result, SYNTAX};
 use crate::spec::{Arg, Categories, Flags, Group, KeyAccess, Spec, integer, key, token};
-use crate::version::{VALKEY_9_1_COMPAT, UPGRADE_PENDING};
+use crate::version::{UPGRADE_PENDING, VALKEY_9_1_COMPAT};
 
 /// BLESS CLEAR | GET | SCAN | SET
 pub(super) const BLESS: Command = Command {
@@ -63,8 +63,10 @@ const SCAN: Command = Command {
 const SET: Command = Command {
     spec: change("set", "Protects a key from eviction.")
         .flags(Flags::DENYOOM.or(Flags::FAST))
-        .differs("If only protected keys remain, writes are rejected at `maxmemory`, whereas Redis \
-         allows 25% more."),
+        .differs(
+            "If only protected keys remain, writes are rejected at `maxmemory`, whereas Redis \
+         allows 25% more.",
+        ),
     run: Run::Write(|cx, args, reply| bless(cx, &args, reply, true)),
 };
 

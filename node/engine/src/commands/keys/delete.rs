@@ -4,11 +4,11 @@ use alloc::vec::Vec;
 
 use quoris_resp::Writer;
 
-use crate::prefetch::PREFETCH_BATCH;
 use crate::command::{Args, Command, Run};
 use crate::context::WriteCx;
 use crate::effects::EventClass;
 use crate::error::Result;
+use crate::prefetch::PREFETCH_BATCH;
 use crate::spec::{Flags, Group, KeyAccess, Spec, key};
 use crate::types::{Hash, Set};
 
@@ -50,14 +50,9 @@ pub(super) const EXPIRE_NOW: Command = Command {
 /// Proposed by the leader to evict keys. Protected keys and keys in slots that the shard does not
 /// currently serve are kept.
 pub(super) const EVICT: Command = Command {
-    spec: Spec::new(
-        "quoris.evict",
-        Group::Generic,
-        "0.1.0",
-        "Evicts keys.",
-    )
-    .args(&[key("key").access(KeyAccess::REMOVE).multiple()])
-    .flags(Flags::INTERNAL),
+    spec: Spec::new("quoris.evict", Group::Generic, "0.1.0", "Evicts keys.")
+        .args(&[key("key").access(KeyAccess::REMOVE).multiple()])
+        .flags(Flags::INTERNAL),
     run: Run::Write(evict),
 };
 

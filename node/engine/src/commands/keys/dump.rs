@@ -10,11 +10,11 @@ use crate::context::{Expiry, ReadCx, WriteCx};
 use crate::effects::EventClass;
 use crate::error::{CommandError, OUT_OF_MEMORY, Result, SYNTAX};
 use crate::growth::Growth;
-use crate::keyspace::{Key, ValueBuilder, Value};
+use crate::keyspace::{Key, Value, ValueBuilder};
 use crate::rdb::{self, RdbError};
 use crate::spec::{Categories, Flags, Group, KeyAccess, Spec, integer, key, string, token};
 use crate::types::Hash;
-use crate::version::{BACKUP_COMMANDS, UPGRADE_PENDING, RESOURCE_LIMITS};
+use crate::version::{BACKUP_COMMANDS, RESOURCE_LIMITS, UPGRADE_PENDING};
 
 /// DUMP key
 pub(super) const DUMP: Command = Command {
@@ -51,12 +51,17 @@ pub(super) const RESTORE: Command = Command {
 ///
 /// Sent by a Redis source node to the target of a slot migration.
 pub(super) const RESTORE_ASKING: Command = Command {
-    spec: Spec::new("restore-asking", Group::Server, "3.0.0", "Variant of RESTORE used during slot migration.")
-        .args(RESTORE.spec.args)
-        .flags(Flags::DENYOOM.or(Flags::ASKING))
-        .categories(Categories::DANGEROUS.or(Categories::KEYSPACE))
-        .complexity(RESTORE.spec.complexity)
-        .growth(Growth::Unknown),
+    spec: Spec::new(
+        "restore-asking",
+        Group::Server,
+        "3.0.0",
+        "Variant of RESTORE used during slot migration.",
+    )
+    .args(RESTORE.spec.args)
+    .flags(Flags::DENYOOM.or(Flags::ASKING))
+    .categories(Categories::DANGEROUS.or(Categories::KEYSPACE))
+    .complexity(RESTORE.spec.complexity)
+    .growth(Growth::Unknown),
     run: Run::Write(restore),
 };
 
@@ -94,7 +99,8 @@ const INVALID_IDLETIME: CommandError =
     CommandError::fixed("ERR Invalid IDLETIME value, must be >= 0");
 const INVALID_FREQ: CommandError =
     CommandError::fixed("ERR Invalid FREQ value, must be >= 0 and <= 255");
-const BAD_VERSION_OR_CHECKSUM: CommandError = CommandError::fixed("ERR DUMP payload version or checksum are wrong");
+const BAD_VERSION_OR_CHECKSUM: CommandError =
+    CommandError::fixed("ERR DUMP payload version or checksum are wrong");
 const BAD_DATA: CommandError = CommandError::fixed("ERR Bad data format");
 
 fn dump(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {

@@ -19,11 +19,16 @@ pub(super) const EXISTS: Command = Command {
 
 /// TOUCH key [key …]
 pub(super) const TOUCH: Command = Command {
-    spec: Spec::new("touch", Group::Generic, "3.2.1", "Updates the last access time of keys and returns how many exist.")
-        .tips(&["request_policy:multi_shard", "response_policy:agg_sum"])
-        .args(&[key("key").access(KeyAccess::PEEK).multiple()])
-        .flags(Flags::FAST)
-        .complexity("O(N) where N is the number of keys that will be touched."),
+    spec: Spec::new(
+        "touch",
+        Group::Generic,
+        "3.2.1",
+        "Updates the last access time of keys and returns how many exist.",
+    )
+    .tips(&["request_policy:multi_shard", "response_policy:agg_sum"])
+    .args(&[key("key").access(KeyAccess::PEEK).multiple()])
+    .flags(Flags::FAST)
+    .complexity("O(N) where N is the number of keys that will be touched."),
     run: Run::Read(touch),
 };
 

@@ -40,17 +40,27 @@ pub(super) const PEXPIRE: Command = Command {
 
 /// EXPIREAT key unix-time-seconds [NX | XX | GT | LT]
 pub(super) const EXPIREAT: Command = Command {
-    spec: Spec::new("expireat", Group::Generic, "1.2.0", "Sets the expiration time of a key to a Unix timestamp in seconds.")
-        .args(&[KEY, unix_time("unix-time-seconds"), CONDITION])
-        .flags(Flags::FAST),
+    spec: Spec::new(
+        "expireat",
+        Group::Generic,
+        "1.2.0",
+        "Sets the expiration time of a key to a Unix timestamp in seconds.",
+    )
+    .args(&[KEY, unix_time("unix-time-seconds"), CONDITION])
+    .flags(Flags::FAST),
     run: Run::Write(|cx, args, reply| expire(cx, args, reply, TimeUnit::UnixSeconds, "expireat")),
 };
 
 /// PEXPIREAT key unix-time-milliseconds [NX | XX | GT | LT]
 pub(super) const PEXPIREAT: Command = Command {
-    spec: Spec::new("pexpireat", Group::Generic, "2.6.0", "Sets the expiration time of a key to a Unix timestamp in milliseconds.")
-        .args(&[KEY, unix_time("unix-time-milliseconds"), CONDITION])
-        .flags(Flags::FAST),
+    spec: Spec::new(
+        "pexpireat",
+        Group::Generic,
+        "2.6.0",
+        "Sets the expiration time of a key to a Unix timestamp in milliseconds.",
+    )
+    .args(&[KEY, unix_time("unix-time-milliseconds"), CONDITION])
+    .flags(Flags::FAST),
     run: Run::Write(|cx, args, reply| {
         expire(cx, args, reply, TimeUnit::UnixMilliseconds, "pexpireat")
     }),

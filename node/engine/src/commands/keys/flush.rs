@@ -11,7 +11,7 @@ use crate::effects::EventClass;
 use crate::error::{CommandError, DB_OUT_OF_RANGE, Result, SLOT_MIGRATING, SYNTAX};
 use crate::slot::Slot;
 use crate::spec::{Arg, Categories, Flags, Group, Spec, integer, one_of, token};
-use crate::version::{VALKEY_9_1_COMPAT, UPGRADE_PENDING};
+use crate::version::{UPGRADE_PENDING, VALKEY_9_1_COMPAT};
 
 /// The optional `ASYNC | SYNC` argument of the flush commands.
 pub const MODE: Arg =
@@ -59,8 +59,9 @@ pub(super) const SWAPDB: Command = Command {
 };
 
 const FIRST_INVALID: CommandError = CommandError::fixed("ERR invalid first DB index");
-const SWAP_DURING_MIGRATION: CommandError =
-    CommandError::fixed("ERR databases cannot be swapped while slots are migrating to or from this shard");
+const SWAP_DURING_MIGRATION: CommandError = CommandError::fixed(
+    "ERR databases cannot be swapped while slots are migrating to or from this shard",
+);
 const NO_SLOT: CommandError = CommandError::fixed("ERR Invalid or out of range slot");
 const SECOND_INVALID: CommandError = CommandError::fixed("ERR invalid second DB index");
 

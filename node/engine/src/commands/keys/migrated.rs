@@ -17,11 +17,16 @@ use crate::spec::{Flags, Group, KeyAccess, Spec, block, key, string};
 /// Proposed by the leader after `MIGRATE` has copied keys to another server. A key whose digest has
 /// changed since is kept, because the target has an older version.
 pub(super) const DELETE_MIGRATED: Command = Command {
-    spec: Spec::new("quoris.departed", Group::Generic, "0.1.0", "Deletes keys transferred by MIGRATE.")
-        .args(&[
-            block("departed", &[key("key").access(KeyAccess::REMOVE), string("digest")]).multiple()
-        ])
-        .flags(Flags::INTERNAL),
+    spec: Spec::new(
+        "quoris.departed",
+        Group::Generic,
+        "0.1.0",
+        "Deletes keys transferred by MIGRATE.",
+    )
+    .args(
+        &[block("departed", &[key("key").access(KeyAccess::REMOVE), string("digest")]).multiple()],
+    )
+    .flags(Flags::INTERNAL),
     run: Run::Write(delete_migrated),
 };
 

@@ -3,16 +3,16 @@
 mod bless;
 mod cluster_scan;
 mod delete;
-mod migrated;
 mod dump;
 mod exists;
 mod expire;
 mod flush;
+mod migrated;
 mod object;
 mod rename;
+mod scan;
 mod sort;
 mod ttl;
-mod scan;
 
 pub use self::flush::{MODE as FLUSH_MODE, check_mode as check_flush_mode};
 pub use self::sort::{check_slots, reads_by_pattern};

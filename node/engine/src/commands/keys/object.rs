@@ -11,23 +11,34 @@ use crate::spec::{Group, KeyAccess, Spec, key};
 
 /// OBJECT subcommand
 pub(super) const OBJECT: Command = Command {
-    spec: Spec::new("object", Group::Generic, "2.2.3", "Inspects the internals of a key's value.").arity(-2),
+    spec: Spec::new("object", Group::Generic, "2.2.3", "Inspects the internals of a key's value.")
+        .arity(-2),
     run: Run::Container(&[ENCODING, FREQ, HELP, IDLETIME, REFCOUNT]),
 };
 
 /// OBJECT ENCODING key
 const ENCODING: Command = Command {
-    spec: Spec::new("encoding", Group::Generic, "2.2.3", "Returns the internal encoding of a value.")
-        .tips(&["nondeterministic_output"])
-        .sub_args(&[key("key").access(KeyAccess::PEEK)]),
+    spec: Spec::new(
+        "encoding",
+        Group::Generic,
+        "2.2.3",
+        "Returns the internal encoding of a value.",
+    )
+    .tips(&["nondeterministic_output"])
+    .sub_args(&[key("key").access(KeyAccess::PEEK)]),
     run: Run::Read(encoding),
 };
 
 /// OBJECT FREQ key
 const FREQ: Command = Command {
-    spec: Spec::new("freq", Group::Generic, "4.0.0", "Returns the logarithmic access frequency counter of a key.")
-        .tips(&["nondeterministic_output"])
-        .sub_args(&[key("key").access(KeyAccess::PEEK)]),
+    spec: Spec::new(
+        "freq",
+        Group::Generic,
+        "4.0.0",
+        "Returns the logarithmic access frequency counter of a key.",
+    )
+    .tips(&["nondeterministic_output"])
+    .sub_args(&[key("key").access(KeyAccess::PEEK)]),
     run: Run::Read(freq),
 };
 
@@ -39,9 +50,14 @@ const HELP: Command = Command {
 
 /// OBJECT IDLETIME key
 const IDLETIME: Command = Command {
-    spec: Spec::new("idletime", Group::Generic, "2.2.3", "Returns the seconds since a key was last accessed.")
-        .tips(&["nondeterministic_output"])
-        .sub_args(&[key("key").access(KeyAccess::PEEK)]),
+    spec: Spec::new(
+        "idletime",
+        Group::Generic,
+        "2.2.3",
+        "Returns the seconds since a key was last accessed.",
+    )
+    .tips(&["nondeterministic_output"])
+    .sub_args(&[key("key").access(KeyAccess::PEEK)]),
     run: Run::Read(idletime),
 };
 

@@ -13,16 +13,26 @@ use crate::spec::{Flags, Group, KeyAccess, Spec, integer, key, token};
 
 /// RENAME key newkey
 pub(super) const RENAME: Command = Command {
-    spec: Spec::new("rename", Group::Generic, "1.0.0", "Renames a key, overwriting the destination.")
-        .args(&[key("key").access(KeyAccess::TAKE), key("newkey").access(KeyAccess::OVERWRITE)]),
+    spec: Spec::new(
+        "rename",
+        Group::Generic,
+        "1.0.0",
+        "Renames a key, overwriting the destination.",
+    )
+    .args(&[key("key").access(KeyAccess::TAKE), key("newkey").access(KeyAccess::OVERWRITE)]),
     run: Run::Write(rename),
 };
 
 /// RENAMENX key newkey
 pub(super) const RENAMENX: Command = Command {
-    spec: Spec::new("renamenx", Group::Generic, "1.0.0", "Renames a key only if the destination does not exist.")
-        .args(&[key("key").access(KeyAccess::TAKE), key("newkey").access(KeyAccess::CREATE)])
-        .flags(Flags::FAST),
+    spec: Spec::new(
+        "renamenx",
+        Group::Generic,
+        "1.0.0",
+        "Renames a key only if the destination does not exist.",
+    )
+    .args(&[key("key").access(KeyAccess::TAKE), key("newkey").access(KeyAccess::CREATE)])
+    .flags(Flags::FAST),
     run: Run::Write(renamenx),
 };
 

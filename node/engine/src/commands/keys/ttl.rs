@@ -28,17 +28,27 @@ pub(super) const PTTL: Command = Command {
 
 /// EXPIRETIME key
 pub(super) const EXPIRETIME: Command = Command {
-    spec: Spec::new("expiretime", Group::Generic, "7.0.0", "Returns the expiration time of a key as a Unix timestamp in seconds.")
-        .args(&[key("key").access(KeyAccess::READ)])
-        .flags(Flags::FAST),
+    spec: Spec::new(
+        "expiretime",
+        Group::Generic,
+        "7.0.0",
+        "Returns the expiration time of a key as a Unix timestamp in seconds.",
+    )
+    .args(&[key("key").access(KeyAccess::READ)])
+    .flags(Flags::FAST),
     run: Run::Read(|cx, args, reply| reply_ttl(cx, args, reply, |at, _| (at + 500) / 1000)),
 };
 
 /// PEXPIRETIME key
 pub(super) const PEXPIRETIME: Command = Command {
-    spec: Spec::new("pexpiretime", Group::Generic, "7.0.0", "Returns the expiration time of a key as a Unix timestamp in milliseconds.")
-        .args(&[key("key").access(KeyAccess::READ)])
-        .flags(Flags::FAST),
+    spec: Spec::new(
+        "pexpiretime",
+        Group::Generic,
+        "7.0.0",
+        "Returns the expiration time of a key as a Unix timestamp in milliseconds.",
+    )
+    .args(&[key("key").access(KeyAccess::READ)])
+    .flags(Flags::FAST),
     run: Run::Read(|cx, args, reply| reply_ttl(cx, args, reply, |at, _| at)),
 };
 

@@ -18,61 +18,86 @@ const SIDES: &[Arg] = &[token("left", "LEFT"), token("right", "RIGHT")];
 
 /// BLPOP key [key …] timeout
 pub(super) const BLPOP: Command = Command {
-    spec: Spec::new("blpop", Group::List, "2.0.0", "Removes and returns the first element of a list, blocking until one is available.")
-        .args(&[key("key").multiple().access(KeyAccess::TAKE), double("timeout")])
-        .complexity("O(N) where N is the number of provided keys.")
-        .flags(FLAGS),
+    spec: Spec::new(
+        "blpop",
+        Group::List,
+        "2.0.0",
+        "Removes and returns the first element of a list, blocking until one is available.",
+    )
+    .args(&[key("key").multiple().access(KeyAccess::TAKE), double("timeout")])
+    .complexity("O(N) where N is the number of provided keys.")
+    .flags(FLAGS),
     run: Run::Write(blpop),
 };
 
 /// BRPOP key [key …] timeout
 pub(super) const BRPOP: Command = Command {
-    spec: Spec::new("brpop", Group::List, "2.0.0", "Removes and returns the last element of a list, blocking until one is available.")
-        .args(&[key("key").multiple().access(KeyAccess::TAKE), double("timeout")])
-        .complexity("O(N) where N is the number of provided keys.")
-        .flags(FLAGS),
+    spec: Spec::new(
+        "brpop",
+        Group::List,
+        "2.0.0",
+        "Removes and returns the last element of a list, blocking until one is available.",
+    )
+    .args(&[key("key").multiple().access(KeyAccess::TAKE), double("timeout")])
+    .complexity("O(N) where N is the number of provided keys.")
+    .flags(FLAGS),
     run: Run::Write(brpop),
 };
 
 /// BLMPOP timeout numkeys key [key …] LEFT | RIGHT [COUNT count]
 pub(super) const BLMPOP: Command = Command {
-    spec: Spec::new("blmpop", Group::List, "7.0.0", "Pops elements from the first non-empty list, blocking until one is available.")
-        .args(&[
-            double("timeout"),
-            integer("numkeys"),
-            key("key").multiple().access(KeyAccess::TAKE),
-            one_of("where", SIDES),
-            integer("count").after("COUNT").optional(),
-        ])
-        .complexity("O(N+M) where N is the number of keys and M the number of elements removed")
-        .flags(Flags::BLOCKING.or(Flags::MOVABLE_KEYS)),
+    spec: Spec::new(
+        "blmpop",
+        Group::List,
+        "7.0.0",
+        "Pops elements from the first non-empty list, blocking until one is available.",
+    )
+    .args(&[
+        double("timeout"),
+        integer("numkeys"),
+        key("key").multiple().access(KeyAccess::TAKE),
+        one_of("where", SIDES),
+        integer("count").after("COUNT").optional(),
+    ])
+    .complexity("O(N+M) where N is the number of keys and M the number of elements removed")
+    .flags(Flags::BLOCKING.or(Flags::MOVABLE_KEYS)),
     run: Run::Write(blmpop),
 };
 
 /// BLMOVE source destination LEFT | RIGHT LEFT | RIGHT timeout
 pub(super) const BLMOVE: Command = Command {
-    spec: Spec::new("blmove", Group::List, "6.2.0", "Moves an element from one list to another, blocking until one is available.")
-        .args(&[
-            key("source").access(KeyAccess::TAKE),
-            key("destination").access(KeyAccess::INSERT),
-            one_of("wherefrom", SIDES),
-            one_of("whereto", SIDES),
-            double("timeout"),
-        ])
-        .flags(FLAGS.or(Flags::DENYOOM)),
+    spec: Spec::new(
+        "blmove",
+        Group::List,
+        "6.2.0",
+        "Moves an element from one list to another, blocking until one is available.",
+    )
+    .args(&[
+        key("source").access(KeyAccess::TAKE),
+        key("destination").access(KeyAccess::INSERT),
+        one_of("wherefrom", SIDES),
+        one_of("whereto", SIDES),
+        double("timeout"),
+    ])
+    .flags(FLAGS.or(Flags::DENYOOM)),
     run: Run::Write(blmove),
 };
 
 /// BRPOPLPUSH source destination timeout
 pub(super) const BRPOPLPUSH: Command = Command {
-    spec: Spec::new("brpoplpush", Group::List, "2.2.0", "Moves the last element of a list to the head of another, blocking until one is \
-     available.")
-        .args(&[
-            key("source").access(KeyAccess::TAKE),
-            key("destination").access(KeyAccess::INSERT),
-            double("timeout"),
-        ])
-        .flags(FLAGS.or(Flags::DENYOOM)),
+    spec: Spec::new(
+        "brpoplpush",
+        Group::List,
+        "2.2.0",
+        "Moves the last element of a list to the head of another, blocking until one is \
+     available.",
+    )
+    .args(&[
+        key("source").access(KeyAccess::TAKE),
+        key("destination").access(KeyAccess::INSERT),
+        double("timeout"),
+    ])
+    .flags(FLAGS.or(Flags::DENYOOM)),
     run: Run::Write(brpoplpush),
 };
 

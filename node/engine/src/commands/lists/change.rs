@@ -23,15 +23,20 @@ pub(super) const LSET: Command = Command {
 
 /// LINSERT key BEFORE | AFTER pivot element
 pub(super) const LINSERT: Command = Command {
-    spec: Spec::new("linsert", Group::List, "2.2.0", "Inserts an element before or after a pivot element.")
-        .args(&[
-            key("key").access(KeyAccess::INSERT),
-            one_of("where", &[token("before", "BEFORE"), token("after", "AFTER")]),
-            string("pivot"),
-            string("element"),
-        ])
-        .complexity("O(N) where N is the number of elements up to the pivot")
-        .flags(Flags::DENYOOM),
+    spec: Spec::new(
+        "linsert",
+        Group::List,
+        "2.2.0",
+        "Inserts an element before or after a pivot element.",
+    )
+    .args(&[
+        key("key").access(KeyAccess::INSERT),
+        one_of("where", &[token("before", "BEFORE"), token("after", "AFTER")]),
+        string("pivot"),
+        string("element"),
+    ])
+    .complexity("O(N) where N is the number of elements up to the pivot")
+    .flags(Flags::DENYOOM),
     run: Run::Write(linsert),
 };
 

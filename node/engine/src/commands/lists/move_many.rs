@@ -4,7 +4,7 @@ use alloc::vec::Vec;
 
 use quoris_resp::Writer;
 
-use super::{parse_end, pop_event, push, finish_removal};
+use super::{finish_removal, parse_end, pop_event, push};
 use crate::command::{Args, Command, Run};
 use crate::commands::{blocking, options};
 use crate::context::WriteCx;
@@ -42,17 +42,22 @@ pub(super) const LMOVEM: Command = Command {
 /// BLMOVEM source destination LEFT | RIGHT LEFT | RIGHT timeout
 /// [COUNT count | EXACTLY exactly OBO | BULK]
 pub(super) const BLMOVEM: Command = Command {
-    spec: Spec::new("blmovem", Group::List, "8.10.0", "Moves elements from one list to another, blocking until enough are available.")
-        .args(&[
-            SOURCE,
-            DESTINATION,
-            one_of("wherefrom", SIDES),
-            one_of("whereto", SIDES),
-            double("timeout"),
-            HOW_MANY,
-        ])
-        .complexity("O(N) where N is the number of elements moved.")
-        .flags(Flags::BLOCKING.or(Flags::DENYOOM)),
+    spec: Spec::new(
+        "blmovem",
+        Group::List,
+        "8.10.0",
+        "Moves elements from one list to another, blocking until enough are available.",
+    )
+    .args(&[
+        SOURCE,
+        DESTINATION,
+        one_of("wherefrom", SIDES),
+        one_of("whereto", SIDES),
+        double("timeout"),
+        HOW_MANY,
+    ])
+    .complexity("O(N) where N is the number of elements moved.")
+    .flags(Flags::BLOCKING.or(Flags::DENYOOM)),
     run: Run::Write(blmovem),
 };
 
@@ -106,7 +111,8 @@ fn blmovem(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resu
     let request = MoveArgs::parse(&args, 6)?;
     blocking::timeout(args.get(5), cx.now_ms())?;
     // As for `BLMOVE`, only the state of the source can make the client block.
-    if !matches!(cx.get::<List>(&cx.key(&args, 1)), Ok(Some(list)) if list.len() >= request.min_count) {
+    if !matches!(cx.get::<List>(&cx.key(&args, 1)), Ok(Some(list)) if list.len() >= request.min_count)
+    {
         cx.mark_would_block();
     }
     move_elements(cx, &args, &request, reply)

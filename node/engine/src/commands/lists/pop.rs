@@ -14,19 +14,29 @@ use crate::types::{End, List, ListLimits};
 
 /// LPOP key [count]
 pub(super) const LPOP: Command = Command {
-    spec: Spec::new("lpop", Group::List, "1.0.0", "Removes and returns the first elements of a list.")
-        .args(&[key("key").access(KeyAccess::TAKE), integer("count").optional()])
-        .complexity("O(N) where N is the number of elements removed")
-        .flags(Flags::FAST),
+    spec: Spec::new(
+        "lpop",
+        Group::List,
+        "1.0.0",
+        "Removes and returns the first elements of a list.",
+    )
+    .args(&[key("key").access(KeyAccess::TAKE), integer("count").optional()])
+    .complexity("O(N) where N is the number of elements removed")
+    .flags(Flags::FAST),
     run: Run::Write(lpop),
 };
 
 /// RPOP key [count]
 pub(super) const RPOP: Command = Command {
-    spec: Spec::new("rpop", Group::List, "1.0.0", "Removes and returns the last elements of a list.")
-        .args(&[key("key").access(KeyAccess::TAKE), integer("count").optional()])
-        .complexity("O(N) where N is the number of elements removed")
-        .flags(Flags::FAST),
+    spec: Spec::new(
+        "rpop",
+        Group::List,
+        "1.0.0",
+        "Removes and returns the last elements of a list.",
+    )
+    .args(&[key("key").access(KeyAccess::TAKE), integer("count").optional()])
+    .complexity("O(N) where N is the number of elements removed")
+    .flags(Flags::FAST),
     run: Run::Write(rpop),
 };
 

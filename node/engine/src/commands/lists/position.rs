@@ -11,15 +11,20 @@ use crate::types::{End, List};
 
 /// LPOS key element [RANK rank] [COUNT num-matches] [MAXLEN len]
 pub(super) const LPOS: Command = Command {
-    spec: Spec::new("lpos", Group::List, "6.0.6", "Returns the indexes of matching elements in a list.")
-        .args(&[
-            key("key"),
-            string("element"),
-            integer("rank").after("RANK").optional(),
-            integer("num-matches").after("COUNT").optional(),
-            integer("len").after("MAXLEN").optional(),
-        ])
-        .complexity("O(N) where N is the number of elements scanned"),
+    spec: Spec::new(
+        "lpos",
+        Group::List,
+        "6.0.6",
+        "Returns the indexes of matching elements in a list.",
+    )
+    .args(&[
+        key("key"),
+        string("element"),
+        integer("rank").after("RANK").optional(),
+        integer("num-matches").after("COUNT").optional(),
+        integer("len").after("MAXLEN").optional(),
+    ])
+    .complexity("O(N) where N is the number of elements scanned"),
     run: Run::Read(lpos),
 };
 

@@ -29,19 +29,29 @@ pub(super) const RPUSH: Command = Command {
 
 /// LPUSHX key element [element …]
 pub(super) const LPUSHX: Command = Command {
-    spec: Spec::new("lpushx", Group::List, "2.2.0", "Prepends elements to a list only if it exists.")
-        .args(&[key("key").access(KeyAccess::INSERT), string("element").multiple()])
-        .complexity("O(N) where N is the number of elements added")
-        .flags(Flags::DENYOOM.or(Flags::FAST)),
+    spec: Spec::new(
+        "lpushx",
+        Group::List,
+        "2.2.0",
+        "Prepends elements to a list only if it exists.",
+    )
+    .args(&[key("key").access(KeyAccess::INSERT), string("element").multiple()])
+    .complexity("O(N) where N is the number of elements added")
+    .flags(Flags::DENYOOM.or(Flags::FAST)),
     run: Run::Write(lpushx),
 };
 
 /// RPUSHX key element [element …]
 pub(super) const RPUSHX: Command = Command {
-    spec: Spec::new("rpushx", Group::List, "2.2.0", "Appends elements to a list only if it exists.")
-        .args(&[key("key").access(KeyAccess::INSERT), string("element").multiple()])
-        .complexity("O(N) where N is the number of elements added")
-        .flags(Flags::DENYOOM.or(Flags::FAST)),
+    spec: Spec::new(
+        "rpushx",
+        Group::List,
+        "2.2.0",
+        "Appends elements to a list only if it exists.",
+    )
+    .args(&[key("key").access(KeyAccess::INSERT), string("element").multiple()])
+    .complexity("O(N) where N is the number of elements added")
+    .flags(Flags::DENYOOM.or(Flags::FAST)),
     run: Run::Write(rpushx),
 };
 

@@ -4,7 +4,7 @@ use alloc::vec::Vec;
 
 use quoris_resp::Writer;
 
-use super::{parse_end, pop_event, push, finish_removal};
+use super::{finish_removal, parse_end, pop_event, push};
 use crate::command::{Args, Command, Run};
 use crate::context::WriteCx;
 use crate::error::Result;
@@ -26,12 +26,14 @@ pub(super) const LMOVE: Command = Command {
 
 /// RPOPLPUSH source destination
 pub(super) const RPOPLPUSH: Command = Command {
-    spec: Spec::new("rpoplpush", Group::List, "1.2.0", "Moves the last element of a list to the head of another.")
-        .args(&[
-            key("source").access(KeyAccess::TAKE),
-            key("destination").access(KeyAccess::INSERT),
-        ])
-        .flags(Flags::DENYOOM),
+    spec: Spec::new(
+        "rpoplpush",
+        Group::List,
+        "1.2.0",
+        "Moves the last element of a list to the head of another.",
+    )
+    .args(&[key("source").access(KeyAccess::TAKE), key("destination").access(KeyAccess::INSERT)])
+    .flags(Flags::DENYOOM),
     run: Run::Write(rpoplpush),
 };
 

@@ -11,7 +11,8 @@ use crate::error::{CommandError, Result};
 use crate::growth::Growth;
 use crate::scripting::MEMORY_LIMIT_MAX;
 use crate::scripting::{
-    FOLLOWER, Parameters, ReadDispatcher, ReadOnlyReason, Script, ScriptFlags, ScriptHost, Sha, WriteDispatcher,
+    FOLLOWER, Parameters, ReadDispatcher, ReadOnlyReason, Script, ScriptFlags, ScriptHost, Sha,
+    WriteDispatcher,
 };
 use crate::settings::Settings;
 use crate::spec::{Arg, Flags, Group, Spec, integer, key, string};
@@ -37,11 +38,16 @@ pub(super) const EVAL: Command = Command {
 
 /// EVALSHA sha1 numkeys [key ...] [arg ...]
 pub(super) const EVALSHA: Command = Command {
-    spec: Spec::new("evalsha", Group::Scripting, "2.6.0", "Executes a cached script by its SHA-1 digest.")
-        .args(&[string("sha1"), REST[0], REST[1], REST[2]])
-        .complexity("Depends on the script that is executed.")
-        .flags(FLAGS)
-        .growth(Growth::Unknown),
+    spec: Spec::new(
+        "evalsha",
+        Group::Scripting,
+        "2.6.0",
+        "Executes a cached script by its SHA-1 digest.",
+    )
+    .args(&[string("sha1"), REST[0], REST[1], REST[2]])
+    .complexity("Depends on the script that is executed.")
+    .flags(FLAGS)
+    .growth(Growth::Unknown),
     run: Run::Write(evalsha),
 };
 
@@ -50,9 +56,7 @@ pub(super) const EVAL_RO: Command = Command {
     spec: Spec::new("eval_ro", Group::Scripting, "7.0.0", "Executes a read-only Lua script.")
         .args(&[string("script"), REST[0], REST[1], REST[2]])
         .complexity("Depends on the script that is executed.")
-        .differs(
-            "Runs as a read, so the script is cached for `EVALSHA_RO` only on this node.",
-        )
+        .differs("Runs as a read, so the script is cached for `EVALSHA_RO` only on this node.")
         .flags(FLAGS),
     run: Run::Read(eval_ro),
 };

@@ -15,19 +15,20 @@ use crate::spec::{Flags, Group, Spec, one_of, string, token};
 
 /// SCRIPT subcommand
 pub(super) const SCRIPT: Command = Command {
-    spec: Spec::new("script", Group::Scripting, "2.6.0", "Manages the script cache.")
-        .arity(-2),
+    spec: Spec::new("script", Group::Scripting, "2.6.0", "Manages the script cache.").arity(-2),
     run: Run::Container(&[DEBUG, EXISTS, FLUSH, HELP, KILL, LOAD, SHOW]),
 };
 
 /// SCRIPT DEBUG <YES | SYNC | NO>
 const DEBUG: Command = Command {
-    spec: Spec::new("debug", Group::Scripting, "3.2.0", "Sets the script debug mode. Only NO is supported.")
-        .sub_args(&[one_of(
-            "mode",
-            &[token("yes", "YES"), token("sync", "SYNC"), token("no", "NO")],
-        )])
-        .flags(Flags::NOSCRIPT),
+    spec: Spec::new(
+        "debug",
+        Group::Scripting,
+        "3.2.0",
+        "Sets the script debug mode. Only NO is supported.",
+    )
+    .sub_args(&[one_of("mode", &[token("yes", "YES"), token("sync", "SYNC"), token("no", "NO")])])
+    .flags(Flags::NOSCRIPT),
     run: Run::Read(debug),
 };
 
@@ -58,8 +59,7 @@ pub(super) const FLUSH: Command = Command {
 };
 
 /// SCRIPT HELP
-const HELP: Command =
-    Command { spec: help::spec(Group::Scripting, "5.0.0"), run: Run::Read(help) };
+const HELP: Command = Command { spec: help::spec(Group::Scripting, "5.0.0"), run: Run::Read(help) };
 
 /// SCRIPT KILL
 const KILL: Command = Command {
@@ -95,9 +95,8 @@ pub(in crate::commands) const NOT_BUSY: CommandError =
     CommandError::fixed("NOTBUSY No scripts in execution right now.");
 const FLUSH_OPTIONS: CommandError =
     CommandError::fixed("ERR SCRIPT FLUSH only support SYNC|ASYNC option");
-const NO_DEBUGGER: CommandError = CommandError::fixed(
-    "ERR scripts cannot be debugged because they run on every replica",
-);
+const NO_DEBUGGER: CommandError =
+    CommandError::fixed("ERR scripts cannot be debugged because they run on every replica");
 const DEBUG_MODES: CommandError = CommandError::fixed("ERR Use SCRIPT DEBUG YES/SYNC/NO");
 
 const HELP_TEXT: &[&str] = &[

@@ -4,8 +4,8 @@ use quoris_resp::Writer;
 
 use super::{MEMBERS, limits};
 use crate::command::{Args, Command, Run};
-use crate::commands::field_expiry_options::{Grammar, ONE_EXPIRY_OR_KEEPTTL, Options};
 use crate::commands::expiry_options::EXPIRATION_OR_KEEPTTL;
+use crate::commands::field_expiry_options::{Grammar, ONE_EXPIRY_OR_KEEPTTL, Options};
 use crate::context::{Expiry, WriteCx};
 use crate::effects::EventClass;
 use crate::error::{CommandError, Result};
@@ -51,7 +51,10 @@ fn saddex(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resul
     let (key, members) = (cx.key(&args, 1), args.range(options.part_args));
     let set = cx.expiring_mut::<Set>(&key, members.clone())?;
     let exists = |member| set.as_ref().is_some_and(|set| set.contains(member));
-    if options.exist.is_some_and(|must_exist| members.clone().any(|member| exists(member) != must_exist)) {
+    if options
+        .exist
+        .is_some_and(|must_exist| members.clone().any(|member| exists(member) != must_exist))
+    {
         reply.integer(0);
         return Ok(());
     }

@@ -17,10 +17,15 @@ const LIMIT: Arg = integer("limit").after("LIMIT").optional();
 
 /// SINTERCARD numkeys key [key …] [LIMIT limit]
 pub(super) const SINTERCARD: Command = Command {
-    spec: Spec::new("sintercard", Group::Set, "7.0.0", "Returns the cardinality of the intersection of sets.")
-        .args(&[integer("numkeys"), key("key").multiple(), LIMIT])
-        .complexity("O(N*M) worst case, N being the size of the smallest of M sets")
-        .flags(Flags::MOVABLE_KEYS),
+    spec: Spec::new(
+        "sintercard",
+        Group::Set,
+        "7.0.0",
+        "Returns the cardinality of the intersection of sets.",
+    )
+    .args(&[integer("numkeys"), key("key").multiple(), LIMIT])
+    .complexity("O(N*M) worst case, N being the size of the smallest of M sets")
+    .flags(Flags::MOVABLE_KEYS),
     run: Run::Read(|cx, args, reply| count(cx, &args, reply, Operation::Intersection)),
 };
 

@@ -12,19 +12,29 @@ use crate::types::{Element, Set};
 
 /// SADD key member [member …]
 pub(super) const SADD: Command = Command {
-    spec: Spec::new("sadd", Group::Set, "1.0.0", "Adds members to a set and returns the number added.")
-        .args(&[key("key").access(KeyAccess::INSERT), string("member").multiple()])
-        .complexity("O(N) where N is the number of specified members")
-        .flags(Flags::DENYOOM.or(Flags::FAST)),
+    spec: Spec::new(
+        "sadd",
+        Group::Set,
+        "1.0.0",
+        "Adds members to a set and returns the number added.",
+    )
+    .args(&[key("key").access(KeyAccess::INSERT), string("member").multiple()])
+    .complexity("O(N) where N is the number of specified members")
+    .flags(Flags::DENYOOM.or(Flags::FAST)),
     run: Run::Write(sadd),
 };
 
 /// SREM key member [member …]
 pub(super) const SREM: Command = Command {
-    spec: Spec::new("srem", Group::Set, "1.0.0", "Removes members from a set and returns the number removed.")
-        .args(&[key("key").access(KeyAccess::DELETE_PART), string("member").multiple()])
-        .complexity("O(N) where N is the number of specified members")
-        .flags(Flags::FAST),
+    spec: Spec::new(
+        "srem",
+        Group::Set,
+        "1.0.0",
+        "Removes members from a set and returns the number removed.",
+    )
+    .args(&[key("key").access(KeyAccess::DELETE_PART), string("member").multiple()])
+    .complexity("O(N) where N is the number of specified members")
+    .flags(Flags::FAST),
     run: Run::Write(srem),
 };
 

@@ -37,23 +37,33 @@ pub(super) const SUNION: Command = Command {
 
 /// SDIFF key [key …]
 pub(super) const SDIFF: Command = Command {
-    spec: Spec::new("sdiff", Group::Set, "1.0.0", "Returns the difference between the first set and the others.")
-        .tips(&["nondeterministic_output_order"])
-        .args(&[key("key").multiple()])
-        .complexity("O(N) where N is the number of members of all sets"),
+    spec: Spec::new(
+        "sdiff",
+        Group::Set,
+        "1.0.0",
+        "Returns the difference between the first set and the others.",
+    )
+    .tips(&["nondeterministic_output_order"])
+    .args(&[key("key").multiple()])
+    .complexity("O(N) where N is the number of members of all sets"),
     run: Run::Read(sdiff),
 };
 
 /// SINTERSTORE destination key [key …]
 pub(super) const SINTERSTORE: Command = Command {
-    spec: Spec::new("sinterstore", Group::Set, "1.0.0", "Stores the intersection of sets in a key.")
-        .args(&[
-            key("destination").access(KeyAccess::OVERWRITE),
-            key("key").multiple().access(KeyAccess::READ),
-        ])
-        .complexity("O(N*M) worst case, N being the size of the smallest of M sets")
-        .flags(Flags::DENYOOM)
-        .growth(Growth::Selects),
+    spec: Spec::new(
+        "sinterstore",
+        Group::Set,
+        "1.0.0",
+        "Stores the intersection of sets in a key.",
+    )
+    .args(&[
+        key("destination").access(KeyAccess::OVERWRITE),
+        key("key").multiple().access(KeyAccess::READ),
+    ])
+    .complexity("O(N*M) worst case, N being the size of the smallest of M sets")
+    .flags(Flags::DENYOOM)
+    .growth(Growth::Selects),
     run: Run::Write(sinterstore),
 };
 

@@ -2,8 +2,8 @@
 
 use super::MEMBERS;
 use crate::command::{Command, Run};
-use crate::commands::field_expiry::{CONDITION, expire, persist};
 use crate::commands::expiry_options::TimeUnit;
+use crate::commands::field_expiry::{CONDITION, expire, persist};
 use crate::spec::{Arg, Flags, Group, KeyAccess, Spec, integer, key, unix_time};
 use crate::types::Set;
 
@@ -21,10 +21,15 @@ pub(super) const SEXPIRE: Command = Command {
 
 /// SPEXPIRE key milliseconds [NX | XX | GT | LT] MEMBERS nummembers member [member …]
 pub(super) const SPEXPIRE: Command = Command {
-    spec: Spec::new("spexpire", Group::Set, "8.12.0", "Sets the TTL of set members in milliseconds.")
-        .args(&[KEY, integer("milliseconds"), CONDITION, MEMBERS])
-        .complexity(COMPLEXITY)
-        .flags(Flags::FAST),
+    spec: Spec::new(
+        "spexpire",
+        Group::Set,
+        "8.12.0",
+        "Sets the TTL of set members in milliseconds.",
+    )
+    .args(&[KEY, integer("milliseconds"), CONDITION, MEMBERS])
+    .complexity(COMPLEXITY)
+    .flags(Flags::FAST),
     run: Run::Write(|cx, args, reply| {
         expire::<Set>(cx, args, reply, TimeUnit::Milliseconds, "spexpire")
     }),
@@ -32,10 +37,15 @@ pub(super) const SPEXPIRE: Command = Command {
 
 /// SEXPIREAT key unix-time-seconds [NX | XX | GT | LT] MEMBERS nummembers member [member …]
 pub(super) const SEXPIREAT: Command = Command {
-    spec: Spec::new("sexpireat", Group::Set, "8.12.0", "Sets the expiration time of set members to a Unix timestamp in seconds.")
-        .args(&[KEY, unix_time("unix-time-seconds"), CONDITION, MEMBERS])
-        .complexity(COMPLEXITY)
-        .flags(Flags::FAST),
+    spec: Spec::new(
+        "sexpireat",
+        Group::Set,
+        "8.12.0",
+        "Sets the expiration time of set members to a Unix timestamp in seconds.",
+    )
+    .args(&[KEY, unix_time("unix-time-seconds"), CONDITION, MEMBERS])
+    .complexity(COMPLEXITY)
+    .flags(Flags::FAST),
     run: Run::Write(|cx, args, reply| {
         expire::<Set>(cx, args, reply, TimeUnit::UnixSeconds, "sexpireat")
     }),
@@ -43,10 +53,15 @@ pub(super) const SEXPIREAT: Command = Command {
 
 /// SPEXPIREAT key unix-time-milliseconds [NX | XX | GT | LT] MEMBERS nummembers member [member …]
 pub(super) const SPEXPIREAT: Command = Command {
-    spec: Spec::new("spexpireat", Group::Set, "8.12.0", "Sets the expiration time of set members to a Unix timestamp in milliseconds.")
-        .args(&[KEY, unix_time("unix-time-milliseconds"), CONDITION, MEMBERS])
-        .complexity(COMPLEXITY)
-        .flags(Flags::FAST),
+    spec: Spec::new(
+        "spexpireat",
+        Group::Set,
+        "8.12.0",
+        "Sets the expiration time of set members to a Unix timestamp in milliseconds.",
+    )
+    .args(&[KEY, unix_time("unix-time-milliseconds"), CONDITION, MEMBERS])
+    .complexity(COMPLEXITY)
+    .flags(Flags::FAST),
     run: Run::Write(|cx, args, reply| {
         expire::<Set>(cx, args, reply, TimeUnit::UnixMilliseconds, "spexpireat")
     }),

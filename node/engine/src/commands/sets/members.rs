@@ -28,10 +28,15 @@ pub(super) const SISMEMBER: Command = Command {
 
 /// SMISMEMBER key member [member …]
 pub(super) const SMISMEMBER: Command = Command {
-    spec: Spec::new("smismember", Group::Set, "6.2.0", "Checks whether each of several members belongs to a set.")
-        .args(&[key("key"), string("member").multiple()])
-        .complexity("O(N) where N is the number of specified members")
-        .flags(Flags::FAST),
+    spec: Spec::new(
+        "smismember",
+        Group::Set,
+        "6.2.0",
+        "Checks whether each of several members belongs to a set.",
+    )
+    .args(&[key("key"), string("member").multiple()])
+    .complexity("O(N) where N is the number of specified members")
+    .flags(Flags::FAST),
     run: Run::Read(smismember),
 };
 

@@ -11,12 +11,15 @@ use crate::spec::Group;
 use crate::types::Encoding;
 
 /// SSCAN key cursor [MATCH pattern] [COUNT count]
-pub(super) const SSCAN: Command =
-    Command {
-        spec: scanning::spec("sscan", Group::Set, "Iterates over the members of a set.")
-            .args(&[scanning::KEY, scanning::CURSOR, scanning::MATCH, scanning::COUNT]),
-        run: Run::Read(sscan),
-    };
+pub(super) const SSCAN: Command = Command {
+    spec: scanning::spec("sscan", Group::Set, "Iterates over the members of a set.").args(&[
+        scanning::KEY,
+        scanning::CURSOR,
+        scanning::MATCH,
+        scanning::COUNT,
+    ]),
+    run: Run::Read(sscan),
+};
 
 fn sscan(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     let cursor = options::cursor(args.get(2))?;

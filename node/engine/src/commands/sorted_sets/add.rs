@@ -153,9 +153,9 @@ fn add_pairs(
     for score in args.from(first).step_by(2) {
         options::double(score)?;
     }
-    let members = (first..args.len())
-        .step_by(2)
-        .map(|at| (options::double(&args[at]).expect("scores were validated above"), args.get(at + 1)));
+    let members = (first..args.len()).step_by(2).map(|at| {
+        (options::double(&args[at]).expect("scores were validated above"), args.get(at + 1))
+    });
     let key = cx.key(&args, 1);
     add(cx, &key, options, members, reply)
 }

@@ -14,7 +14,7 @@ use crate::error::{CommandError, NOT_INTEGER, Result, SYNTAX, WRONG_TYPE};
 use crate::growth::{Meter, SORTED_SET_OVERHEAD};
 use crate::keyspace::{Key, ValueRef};
 use crate::types::{Members, SortedSet};
-use crate::version::{UPGRADE_PENDING, REDIS_8_8};
+use crate::version::{REDIS_8_8, UPGRADE_PENDING};
 
 const WEIGHT: CommandError = CommandError::fixed("ERR weight value is not a float");
 const NEGATIVE_LIMIT: CommandError = CommandError::fixed("ERR LIMIT can't be negative");

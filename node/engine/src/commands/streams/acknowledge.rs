@@ -91,7 +91,9 @@ fn xackdel(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resu
         let outcome = delete::delete(stream, id, references);
         deleted |= outcome == DeleteOutcome::Deleted;
         // An acknowledged entry is reported as deleted even if it was already gone from the stream.
-        reply.integer(if outcome == DeleteOutcome::Kept { outcome } else { DeleteOutcome::Deleted } as i64);
+        reply
+            .integer(if outcome == DeleteOutcome::Kept { outcome } else { DeleteOutcome::Deleted }
+                as i64);
     }
     if deleted {
         cx.changed(&key, EventClass::Stream, "xdel");

@@ -115,7 +115,8 @@ fn xadd(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result 
         return Ok(());
     };
     let now_ms = cx.stamp_ms();
-    let dedup_key = idempotency.map(|idempotency| (idempotency.producer, idempotency.idempotent_id(words.clone())));
+    let dedup_key = idempotency
+        .map(|idempotency| (idempotency.producer, idempotency.idempotent_id(words.clone())));
     // On replay, the upstream master has already appended this entry, so skip deduplication.
     let is_appended = cx.is_replay() && matches!(id_spec, IdSpec::Explicit(id) if id > last);
     if let Some((producer, name)) = &dedup_key

@@ -51,7 +51,12 @@ fn parse<'a>(args: &Args<'a>) -> Option<ReadArgs<'a>> {
 ///
 /// Must be called at the log position where the request found no data. `now_ms` is the Unix time in
 /// milliseconds at which it ran.
-pub fn blocked_read(engine: &Engine, db: u16, now_ms: u64, args: Args<'_>) -> Option<BlockedStreamRead> {
+pub fn blocked_read(
+    engine: &Engine,
+    db: u16,
+    now_ms: u64,
+    args: Args<'_>,
+) -> Option<BlockedStreamRead> {
     let request = parse(&args)?;
     let block_ms = request.block_ms?;
     let mut words: Vec<Vec<u8>> = args.from(0).map(<[u8]>::to_vec).collect();
@@ -69,7 +74,13 @@ pub fn blocked_read(engine: &Engine, db: u16, now_ms: u64, args: Args<'_>) -> Op
 
 /// Returns how many of a group's blocked consumers, up to `max_count`, would get a reply now. That
 /// is at most one per new entry, or `max_count` if the group no longer exists.
-pub fn servable_consumers(engine: &Engine, db: u16, key: &[u8], group: &[u8], max_count: usize) -> usize {
+pub fn servable_consumers(
+    engine: &Engine,
+    db: u16,
+    key: &[u8],
+    group: &[u8],
+    max_count: usize,
+) -> usize {
     let stream = stream(engine, db, 0, key);
     let found = stream.and_then(|stream| Some((stream, stream.group(group)?)));
     let Some((stream, group)) = found else { return max_count };

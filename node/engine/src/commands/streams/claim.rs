@@ -201,7 +201,12 @@ pub(super) fn write_claimed(reply: &mut Writer<'_>, stream: &Stream, id: StreamI
 }
 
 /// Updates a consumer's seen time, creating the consumer if necessary. The group must exist.
-pub(super) fn touch_consumer(cx: &mut WriteCx<'_>, key: &Key<'_>, group: &[u8], consumer: &[u8]) -> Result {
+pub(super) fn touch_consumer(
+    cx: &mut WriteCx<'_>,
+    key: &Key<'_>,
+    group: &[u8],
+    consumer: &[u8],
+) -> Result {
     let now_ms = cx.stamp_ms() as i64;
     let group = cx.get_mut::<Stream>(key)?.and_then(|stream| stream.group_mut(group));
     let group = group.expect("the group exists");

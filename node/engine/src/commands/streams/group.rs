@@ -53,12 +53,17 @@ const CREATECONSUMER: Command = Command {
 
 /// XGROUP DELCONSUMER key group consumer
 const DELCONSUMER: Command = Command {
-    spec: Spec::new("delconsumer", CommandGroup::Stream, "5.0.0", "Deletes a consumer from a group.")
-        .sub_args(&[
-            key("key").access(KeyAccess::DELETE_PART),
-            string("group"),
-            string("consumer"),
-        ]),
+    spec: Spec::new(
+        "delconsumer",
+        CommandGroup::Stream,
+        "5.0.0",
+        "Deletes a consumer from a group.",
+    )
+    .sub_args(&[
+        key("key").access(KeyAccess::DELETE_PART),
+        string("group"),
+        string("consumer"),
+    ]),
     run: Run::Write(remove_consumer),
 };
 
@@ -189,7 +194,8 @@ fn create(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resul
         b"$" => stream.map_or(StreamId::MIN, Stream::last_id),
         text => arguments::id(text, 0)?,
     };
-    let group = Group::new(last_id, options.entries_read_of(stream, cx.supports(REDIS_8_8_EDGE_CASES)));
+    let group =
+        Group::new(last_id, options.entries_read_of(stream, cx.supports(REDIS_8_8_EDGE_CASES)));
     if !cx.get_or_new::<Stream>(&key)?.add_group(name, group) {
         return Err(BUSY);
     }

@@ -36,8 +36,10 @@ pub(super) const XPENDING: Command = Command {
         .optional(),
     ])
     .tips(&["nondeterministic_output"])
-    .complexity("O(log(N)+M) where N is the number of pending entries and M the number scanned; O(C) for \
-     the summary of C consumers"),
+    .complexity(
+        "O(log(N)+M) where N is the number of pending entries and M the number scanned; O(C) for \
+     the summary of C consumers",
+    ),
     run: Run::Read(xpending),
 };
 

@@ -11,24 +11,32 @@ use crate::commands::elements::{REPEAT_NOTE, RepeatGuard};
 use crate::context::ReadCx;
 use crate::error::{CommandError, Result};
 use crate::spec::{
-    BeginSearch, FindKeys, Flags, Group, KeyAccess, KeySpec, KeywordOption, Spec, block, integer, key, string,
+    BeginSearch, FindKeys, Flags, Group, KeyAccess, KeySpec, KeywordOption, Spec, block, integer,
+    key, string,
 };
 use crate::types::Stream;
 use crate::types::stream::StreamId;
 
 /// XREAD [COUNT count] [BLOCK milliseconds] STREAMS key [key …] id [id …]
 pub(super) const XREAD: Command = Command {
-    spec: Spec::new("xread", Group::Stream, "5.0.0", "Returns the entries after the given IDs from one or more streams.")
-        .args(&[
-            integer("count").after("COUNT").optional(),
-            integer("milliseconds").after("BLOCK").optional(),
-            block("streams", &[key("key").multiple(), string("id").multiple()]).after("STREAMS"),
-        ])
-        .keys([Some(streams_from(1).access(KeyAccess::READ)), None, None])
-        .differs(REPEAT_NOTE)
-        .complexity("O(log(N)+M) for each stream, where N is the number of entries and M the number \
-         returned")
-        .flags(Flags::BLOCKING.or(Flags::MOVABLE_KEYS)),
+    spec: Spec::new(
+        "xread",
+        Group::Stream,
+        "5.0.0",
+        "Returns the entries after the given IDs from one or more streams.",
+    )
+    .args(&[
+        integer("count").after("COUNT").optional(),
+        integer("milliseconds").after("BLOCK").optional(),
+        block("streams", &[key("key").multiple(), string("id").multiple()]).after("STREAMS"),
+    ])
+    .keys([Some(streams_from(1).access(KeyAccess::READ)), None, None])
+    .differs(REPEAT_NOTE)
+    .complexity(
+        "O(log(N)+M) for each stream, where N is the number of entries and M the number \
+         returned",
+    )
+    .flags(Flags::BLOCKING.or(Flags::MOVABLE_KEYS)),
     run: Run::Read(xread),
 };
 

@@ -21,7 +21,7 @@ use crate::spec::{
 };
 use crate::types::Stream;
 use crate::types::stream::StreamId;
-use crate::version::{UPGRADE_PENDING, REDIS_8_8};
+use crate::version::{REDIS_8_8, UPGRADE_PENDING};
 
 /// XREADGROUP GROUP group consumer [COUNT count] [BLOCK milliseconds] [CLAIM min-idle-time] [NOACK]
 ///     STREAMS key [key …] id [id …]
@@ -41,7 +41,9 @@ pub(super) const XREADGROUP: Command = Command {
         block("streams", &[key("key").multiple(), string("id").multiple()]).after("STREAMS"),
     ])
     .keys([Some(streams_from(4).access(KeyAccess::READ)), None, None])
-    .complexity("O(log(N)+M) for each stream, where N is the number of entries and M the number returned")
+    .complexity(
+        "O(log(N)+M) for each stream, where N is the number of entries and M the number returned",
+    )
     .flags(Flags::BLOCKING.or(Flags::MOVABLE_KEYS))
     .growth(Growth::Unknown),
     run: Run::Write(xreadgroup),
@@ -249,7 +251,8 @@ impl Reader<'_> {
             write_delivered(reply, &entry, (idle_ms, pending.deliveries));
             let group = stream.group_mut(self.group).expect("the group exists");
             group.deliver(id, self.consumer, self.now_ms, pending.next_deliveries());
-            group.consumer_mut(self.consumer).expect("the consumer exists").active_at_ms = self.now_ms;
+            group.consumer_mut(self.consumer).expect("the consumer exists").active_at_ms =
+                self.now_ms;
         }
         let next = stream.group(self.group).expect("the group exists").last_id.next();
         let left = self.count - ids.len();

@@ -12,43 +12,70 @@ use crate::spec::{Flags, Group, KeyAccess, Spec, double, integer, key};
 
 /// INCR key
 pub(super) const INCR: Command = Command {
-    spec: Spec::new("incr", Group::String, "1.0.0", "Increments the integer value of a key by one.")
-        .args(&[key("key").access(KeyAccess::UPDATE)])
-        .flags(Flags::DENYOOM.or(Flags::FAST)),
+    spec: Spec::new(
+        "incr",
+        Group::String,
+        "1.0.0",
+        "Increments the integer value of a key by one.",
+    )
+    .args(&[key("key").access(KeyAccess::UPDATE)])
+    .flags(Flags::DENYOOM.or(Flags::FAST)),
     run: Run::Write(incr),
 };
 
 /// DECR key
 pub(super) const DECR: Command = Command {
-    spec: Spec::new("decr", Group::String, "1.0.0", "Decrements the integer value of a key by one.")
-        .args(&[key("key").access(KeyAccess::UPDATE)])
-        .flags(Flags::DENYOOM.or(Flags::FAST)),
+    spec: Spec::new(
+        "decr",
+        Group::String,
+        "1.0.0",
+        "Decrements the integer value of a key by one.",
+    )
+    .args(&[key("key").access(KeyAccess::UPDATE)])
+    .flags(Flags::DENYOOM.or(Flags::FAST)),
     run: Run::Write(decr),
 };
 
 /// INCRBY key increment
 pub(super) const INCRBY: Command = Command {
-    spec: Spec::new("incrby", Group::String, "1.0.0", "Increments the integer value of a key by a number.")
-        .args(&[key("key").access(KeyAccess::UPDATE), integer("increment")])
-        .flags(Flags::DENYOOM.or(Flags::FAST)),
+    spec: Spec::new(
+        "incrby",
+        Group::String,
+        "1.0.0",
+        "Increments the integer value of a key by a number.",
+    )
+    .args(&[key("key").access(KeyAccess::UPDATE), integer("increment")])
+    .flags(Flags::DENYOOM.or(Flags::FAST)),
     run: Run::Write(incrby),
 };
 
 /// DECRBY key decrement
 pub(super) const DECRBY: Command = Command {
-    spec: Spec::new("decrby", Group::String, "1.0.0", "Decrements the integer value of a key by a number.")
-        .args(&[key("key").access(KeyAccess::UPDATE), integer("decrement")])
-        .flags(Flags::DENYOOM.or(Flags::FAST)),
+    spec: Spec::new(
+        "decrby",
+        Group::String,
+        "1.0.0",
+        "Decrements the integer value of a key by a number.",
+    )
+    .args(&[key("key").access(KeyAccess::UPDATE), integer("decrement")])
+    .flags(Flags::DENYOOM.or(Flags::FAST)),
     run: Run::Write(decrby),
 };
 
 /// INCRBYFLOAT key increment
 pub(super) const INCRBYFLOAT: Command = Command {
-    spec: Spec::new("incrbyfloat", Group::String, "2.6.0", "Increments the value of a key by a floating-point number.")
-        .args(&[key("key").access(KeyAccess::UPDATE), double("increment")])
-        .differs("Uses exact decimal arithmetic, whereas Redis rounds to `long double`. Values are \
-         limited to the range of a double.")
-        .flags(Flags::DENYOOM.or(Flags::FAST)),
+    spec: Spec::new(
+        "incrbyfloat",
+        Group::String,
+        "2.6.0",
+        "Increments the value of a key by a floating-point number.",
+    )
+    .args(&[key("key").access(KeyAccess::UPDATE), double("increment")])
+    .differs(
+        "Uses exact decimal arithmetic, whereas Redis rounds to `long double`. Values are \
+         limited to the range of a double.",
+    )
+    .flags(Flags::DENYOOM.or(Flags::FAST)),
     run: Run::Write(incrbyfloat),
 };
 

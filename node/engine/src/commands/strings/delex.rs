@@ -39,9 +39,14 @@ pub(super) const DELEX: Command = Command {
 ///
 /// Added in Valkey 9.0. The Redis equivalent is `DELEX`.
 pub(super) const DELIFEQ: Command = Command {
-    spec: Spec::new("delifeq", Group::String, "9.0.0", "Deletes a key if its value equals the given string.")
-        .args(&[key("key").access(KeyAccess::DELETE_PART), string("value")])
-        .flags(Flags::FAST),
+    spec: Spec::new(
+        "delifeq",
+        Group::String,
+        "9.0.0",
+        "Deletes a key if its value equals the given string.",
+    )
+    .args(&[key("key").access(KeyAccess::DELETE_PART), string("value")])
+    .flags(Flags::FAST),
     run: Run::Write(delifeq),
 };
 

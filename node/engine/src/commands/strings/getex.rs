@@ -21,9 +21,14 @@ pub(super) const GETDEL: Command = Command {
 
 /// GETEX key [EX s | PX ms | EXAT s | PXAT ms | PERSIST]
 pub(super) const GETEX: Command = Command {
-    spec: Spec::new("getex", Group::String, "6.2.0", "Returns the string value of a key and optionally changes its TTL.")
-        .args(&[key("key").access(KeyAccess::UPDATE), EXPIRATION_OR_PERSIST])
-        .flags(Flags::FAST),
+    spec: Spec::new(
+        "getex",
+        Group::String,
+        "6.2.0",
+        "Returns the string value of a key and optionally changes its TTL.",
+    )
+    .args(&[key("key").access(KeyAccess::UPDATE), EXPIRATION_OR_PERSIST])
+    .flags(Flags::FAST),
     run: Run::Write(getex),
 };
 

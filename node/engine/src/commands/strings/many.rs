@@ -16,13 +16,16 @@ use crate::spec::{
 
 /// MSET key value [key value …]
 pub(super) const MSET: Command = Command {
-    spec: Spec::new("mset", Group::String, "1.0.1", "Atomically sets the string values of several keys.")
-        .tips(&["request_policy:multi_shard", "response_policy:all_succeeded"])
-        .args(&[
-            block("data", &[key("key").access(KeyAccess::OVERWRITE), string("value")]).multiple()
-        ])
-        .flags(Flags::DENYOOM)
-        .complexity("O(N) where N is the number of keys to set."),
+    spec: Spec::new(
+        "mset",
+        Group::String,
+        "1.0.1",
+        "Atomically sets the string values of several keys.",
+    )
+    .tips(&["request_policy:multi_shard", "response_policy:all_succeeded"])
+    .args(&[block("data", &[key("key").access(KeyAccess::OVERWRITE), string("value")]).multiple()])
+    .flags(Flags::DENYOOM)
+    .complexity("O(N) where N is the number of keys to set."),
     run: Run::Write(mset),
 };
 
@@ -109,9 +112,9 @@ fn msetex(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resul
     }
     let expiry = options.expiry(cx.stamp_ms(), "msetex")?;
     let mut keys = pair_args.clone().step_by(2);
-    let stores = options
-        .exists
-        .is_none_or(|must_exist| keys.all(|index| cx.entry(&cx.key(&args, index)).is_some() == must_exist));
+    let stores = options.exists.is_none_or(|must_exist| {
+        keys.all(|index| cx.entry(&cx.key(&args, index)).is_some() == must_exist)
+    });
     if stores {
         store_all(cx, &args, pair_args, expiry);
     }

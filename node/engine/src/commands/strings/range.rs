@@ -23,10 +23,15 @@ pub(super) const APPEND: Command = Command {
 
 /// SETRANGE key offset value
 pub(super) const SETRANGE: Command = Command {
-    spec: Spec::new("setrange", Group::String, "2.2.0", "Overwrites part of a string, starting at an offset.")
-        .args(&[key("key").access(KeyAccess::MODIFY), integer("offset"), string("value")])
-        .flags(Flags::DENYOOM)
-        .growth(Growth::Extends(setrange_end)),
+    spec: Spec::new(
+        "setrange",
+        Group::String,
+        "2.2.0",
+        "Overwrites part of a string, starting at an offset.",
+    )
+    .args(&[key("key").access(KeyAccess::MODIFY), integer("offset"), string("value")])
+    .flags(Flags::DENYOOM)
+    .growth(Growth::Extends(setrange_end)),
     run: Run::Write(setrange),
 };
 
@@ -40,9 +45,14 @@ pub(super) const GETRANGE: Command = Command {
 
 /// SUBSTR key start end
 pub(super) const SUBSTR: Command = Command {
-    spec: Spec::new("substr", Group::String, "1.0.0", "Returns a substring of a string. Superseded by GETRANGE.")
-        .args(&[key("key"), integer("start"), integer("end")])
-        .complexity("O(N) where N is the length of the returned string."),
+    spec: Spec::new(
+        "substr",
+        Group::String,
+        "1.0.0",
+        "Returns a substring of a string. Superseded by GETRANGE.",
+    )
+    .args(&[key("key"), integer("start"), integer("end")])
+    .complexity("O(N) where N is the length of the returned string."),
     run: Run::Read(getrange),
 };
 

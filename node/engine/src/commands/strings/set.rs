@@ -12,31 +12,36 @@ use crate::effects::EventClass;
 use crate::error::{Result, SYNTAX};
 use crate::keyspace::Key;
 use crate::spec::{Flags, Group, KeyAccess, Spec, integer, key, one_of, string, token};
-use crate::version::{UPGRADE_PENDING, REDIS_8_8};
+use crate::version::{REDIS_8_8, UPGRADE_PENDING};
 
 /// SET key value [NX | XX | IFEQ value | IFNE value | IFDEQ digest | IFDNE digest] [GET]
 /// [EX s | PX ms | EXAT s | PXAT ms | KEEPTTL]
 pub(super) const SET: Command = Command {
-    spec: Spec::new("set", Group::String, "1.0.0", "Sets the string value of a key, replacing a value of any type.")
-        .args(&[
-            key("key").access(KeyAccess::EXCHANGE),
-            string("value"),
-            one_of(
-                "condition",
-                &[
-                    token("nx", "NX"),
-                    token("xx", "XX"),
-                    comparison::IFEQ,
-                    comparison::IFNE,
-                    comparison::IFDEQ,
-                    comparison::IFDNE,
-                ],
-            )
-            .optional(),
-            token("get", "GET").optional(),
-            EXPIRATION_OR_KEEPTTL,
-        ])
-        .flags(Flags::DENYOOM),
+    spec: Spec::new(
+        "set",
+        Group::String,
+        "1.0.0",
+        "Sets the string value of a key, replacing a value of any type.",
+    )
+    .args(&[
+        key("key").access(KeyAccess::EXCHANGE),
+        string("value"),
+        one_of(
+            "condition",
+            &[
+                token("nx", "NX"),
+                token("xx", "XX"),
+                comparison::IFEQ,
+                comparison::IFNE,
+                comparison::IFDEQ,
+                comparison::IFDNE,
+            ],
+        )
+        .optional(),
+        token("get", "GET").optional(),
+        EXPIRATION_OR_KEEPTTL,
+    ])
+    .flags(Flags::DENYOOM),
     run: Run::Write(set),
 };
 
@@ -50,9 +55,14 @@ pub(super) const SETNX: Command = Command {
 
 /// SETEX key seconds value
 pub(super) const SETEX: Command = Command {
-    spec: Spec::new("setex", Group::String, "2.0.0", "Sets the string value of a key and its TTL in seconds.")
-        .args(&[key("key").access(KeyAccess::OVERWRITE), integer("seconds"), string("value")])
-        .flags(Flags::DENYOOM),
+    spec: Spec::new(
+        "setex",
+        Group::String,
+        "2.0.0",
+        "Sets the string value of a key and its TTL in seconds.",
+    )
+    .args(&[key("key").access(KeyAccess::OVERWRITE), integer("seconds"), string("value")])
+    .flags(Flags::DENYOOM),
     run: Run::Write(setex),
 };
 
@@ -71,9 +81,14 @@ pub(super) const PSETEX: Command = Command {
 
 /// GETSET key value
 pub(super) const GETSET: Command = Command {
-    spec: Spec::new("getset", Group::String, "1.0.0", "Sets the string value of a key and returns the previous value.")
-        .args(&[key("key").access(KeyAccess::EXCHANGE), string("value")])
-        .flags(Flags::DENYOOM.or(Flags::FAST)),
+    spec: Spec::new(
+        "getset",
+        Group::String,
+        "1.0.0",
+        "Sets the string value of a key and returns the previous value.",
+    )
+    .args(&[key("key").access(KeyAccess::EXCHANGE), string("value")])
+    .flags(Flags::DENYOOM.or(Flags::FAST)),
     run: Run::Write(getset),
 };
 
@@ -117,9 +132,12 @@ impl<'a> Options<'a> {
                     return Err(SYNTAX);
                 }
                 options.combines |= options.comparison.is_some();
-            } else if let Some(given) = value.and_then(|value| Comparison::from_option(arg, value)) {
+            } else if let Some(given) = value.and_then(|value| Comparison::from_option(arg, value))
+            {
                 let before = options.comparison.replace(given);
-                if options.exists.is_some() || before.is_some_and(|before| !before.is_same_option(given)) {
+                if options.exists.is_some()
+                    || before.is_some_and(|before| !before.is_same_option(given))
+                {
                     return Err(SYNTAX);
                 }
                 options.combines |= before.is_some();

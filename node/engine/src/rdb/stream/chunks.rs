@@ -82,7 +82,10 @@ fn save_nodes(
     let Some((last, _)) = nodes.last() else {
         save_metadata(stream, out);
         let first = StreamChunkCursor::Pending(Box::default(), Box::default(), None);
-        return (stream.group_count(), if stream.has_groups() { first } else { StreamChunkCursor::Start });
+        return (
+            stream.group_count(),
+            if stream.has_groups() { first } else { StreamChunkCursor::Start },
+        );
     };
     out.bytes.push(NODES);
     out.length(nodes.len() as u64);
@@ -136,14 +139,21 @@ fn save_pending(
                 out.bytes.extend_from_slice(&pending.delivered_at_ms.to_le_bytes());
                 out.length(pending.deliveries);
             }
-            return (count, StreamChunkCursor::Pending(name.into(), consumer.name().into(), Some(*last)));
+            return (
+                count,
+                StreamChunkCursor::Pending(name.into(), consumer.name().into(), Some(*last)),
+            );
         }
     }
     save_released(stream, None, out)
 }
 
 /// Appends all released entries of one group. There are rarely many.
-fn save_released(stream: &Stream, last: Option<&[u8]>, out: &mut Output<'_>) -> (usize, StreamChunkCursor) {
+fn save_released(
+    stream: &Stream,
+    last: Option<&[u8]>,
+    out: &mut Output<'_>,
+) -> (usize, StreamChunkCursor) {
     let mut after = stream.groups().skip_while(|(name, _)| last.is_some_and(|last| *name <= last));
     let found = after.find(|(_, group)| group.released().len() > 0);
     out.bytes.push(RELEASED);

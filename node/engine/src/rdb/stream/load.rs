@@ -4,7 +4,7 @@ use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
 use super::ACTIVE_TIMES;
-use crate::rdb::input::{LengthForm, Input};
+use crate::rdb::input::{Input, LengthForm};
 use crate::rdb::record::AUXILIARY;
 use crate::rdb::{RdbError, kind, listpack};
 use crate::types::Element;

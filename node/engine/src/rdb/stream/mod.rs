@@ -36,16 +36,16 @@
 //!
 //! Source: <https://github.com/redis/redis/blob/7.2/src/rdb.c>.
 
-mod load;
 mod chunks;
+mod load;
 mod save;
 
 #[cfg(test)]
 mod tests;
 
-pub(super) use load::load;
 pub(super) use chunks::{StreamChunkCursor, load_chunk, save_chunk};
-pub(super) use save::{has_active_times, save, save_node, save_metadata, type_of};
+pub(super) use load::load;
+pub(super) use save::{has_active_times, save, save_metadata, save_node, type_of};
 
 /// Name of the auxiliary field that holds consumers' active times.
 const ACTIVE_TIMES: &[u8] = b"quoris-active-times";

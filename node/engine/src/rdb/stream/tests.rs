@@ -8,7 +8,7 @@ use alloc::vec::Vec;
 use proptest::prelude::*;
 
 use super::{has_active_times, load, save, type_of};
-use crate::keyspace::{KeyHasher, ValueBuilder, Value};
+use crate::keyspace::{KeyHasher, Value, ValueBuilder};
 use crate::rdb::input::Input;
 use crate::rdb::output::Output;
 use crate::rdb::{RdbError, kind, restore};

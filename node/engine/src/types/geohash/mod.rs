@@ -8,13 +8,13 @@
 //! Floating-point operations are done in the same order as in Redis, because the digits that
 //! clients see depend on it.
 
+mod bounding_box;
 mod cover;
 mod distance;
-mod bounding_box;
 
-pub use cover::{Shape, ScoreSpan, cover};
-pub use distance::distance_m;
 pub use bounding_box::BoundingBox;
+pub use cover::{ScoreSpan, Shape, cover};
+pub use distance::distance_m;
 
 /// The greatest longitude, in degrees.
 pub const LONGITUDE_MAX: f64 = 180.0;

@@ -4,7 +4,7 @@ use alloc::vec::Vec;
 use core::ops::Range;
 
 use super::timed::{TimedHash, TimedTable, deadline_of};
-use super::{Repr, Hash};
+use super::{Hash, Repr};
 use crate::types::packed::{Element, Encoded, PackedIter};
 use crate::types::table::Table;
 

@@ -47,7 +47,10 @@ impl TimedHash {
         match self {
             TimedHash::Compact(entries) => TimedHash::Compact(entries.clone()),
             TimedHash::Table(TimedTable { table, expiry_index: deadlines }) => {
-                TimedHash::Table(TimedTable { table: table.snapshot_copy(), expiry_index: deadlines.snapshot_copy() })
+                TimedHash::Table(TimedTable {
+                    table: table.snapshot_copy(),
+                    expiry_index: deadlines.snapshot_copy(),
+                })
             }
         }
     }
@@ -226,7 +229,8 @@ impl TimedHash {
     /// Converts to the table representation.
     pub fn make_table(&mut self, seed: [u8; 16]) {
         let TimedHash::Compact(entries) = self else { return };
-        let mut timed = TimedTable { table: Table::new(seed), expiry_index: ExpiryIndex::default() };
+        let mut timed =
+            TimedTable { table: Table::new(seed), expiry_index: ExpiryIndex::default() };
         for (at, [field, value, deadline]) in entries.iter().enumerate() {
             timed.table.push(&[Encoded::new(field), Encoded::new(value)]);
             timed.expiry_index.set(at, deadline_of(deadline));
@@ -238,7 +242,9 @@ impl TimedHash {
     pub fn allocation_count(&self) -> usize {
         match self {
             TimedHash::Compact(_) => 1,
-            TimedHash::Table(timed) => timed.table.allocation_count() + timed.expiry_index.allocation_count(),
+            TimedHash::Table(timed) => {
+                timed.table.allocation_count() + timed.expiry_index.allocation_count()
+            }
         }
     }
 
@@ -247,7 +253,9 @@ impl TimedHash {
         size_of::<TimedHash>()
             + match self {
                 TimedHash::Compact(entries) => entries.heap_bytes(),
-                TimedHash::Table(timed) => timed.table.heap_bytes() + timed.expiry_index.heap_bytes(),
+                TimedHash::Table(timed) => {
+                    timed.table.heap_bytes() + timed.expiry_index.heap_bytes()
+                }
             }
     }
 }
@@ -306,6 +314,7 @@ fn insert(
     value: &Encoded<'_>,
     deadline: Option<u64>,
 ) {
-    let deadline = deadline.map_or(0, |at_ms| i64::try_from(at_ms).expect("expiration times fit in i64"));
+    let deadline =
+        deadline.map_or(0, |at_ms| i64::try_from(at_ms).expect("expiration times fit in i64"));
     entries.insert(at, &[*field, *value, Encoded::new(Element::Integer(deadline))]);
 }

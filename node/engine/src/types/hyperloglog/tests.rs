@@ -72,7 +72,10 @@ fn invalid_headers_are_rejected() {
     let empty = HyperLogLog::default();
     let right = empty.as_bytes();
     assert!(HyperLogLogRef::new(right).is_some());
-    assert!(HyperLogLogRef::new(&right[..16]).is_some(), "missing registers are detected only when counting");
+    assert!(
+        HyperLogLogRef::new(&right[..16]).is_some(),
+        "missing registers are detected only when counting"
+    );
     assert!(HyperLogLogRef::new(&right[..15]).is_none());
     for (at, byte) in [(0, b'h'), (4, 0), (4, 2)] {
         let mut wrong = right.to_vec();

@@ -25,7 +25,8 @@ impl SetTable {
 
     /// See [`super::Set::snapshot_copy`].
     pub fn snapshot_copy(&self) -> Self {
-        let expiry_index = self.expiry_index.as_ref().map(|expiry_index| Box::new(expiry_index.snapshot_copy()));
+        let expiry_index =
+            self.expiry_index.as_ref().map(|expiry_index| Box::new(expiry_index.snapshot_copy()));
         SetTable { table: self.table.snapshot_copy(), expiry_index, ..*self }
     }
 
@@ -76,7 +77,9 @@ impl SetTable {
 
     /// Counts the expired members.
     pub fn expired(&self, now_ms: u64) -> usize {
-        self.expiry_index.as_ref().map_or(0, |expiry_index| expiry_index.expired(now_ms, usize::MAX))
+        self.expiry_index
+            .as_ref()
+            .map_or(0, |expiry_index| expiry_index.expired(now_ms, usize::MAX))
     }
 
     pub fn earliest_ms(&self) -> Option<u64> {
@@ -85,13 +88,15 @@ impl SetTable {
 
     /// Estimates the number of allocations.
     pub fn allocation_count(&self) -> usize {
-        self.table.allocation_count() + self.expiry_index.as_ref().map_or(0, |expiry_index| expiry_index.allocation_count())
+        self.table.allocation_count()
+            + self.expiry_index.as_ref().map_or(0, |expiry_index| expiry_index.allocation_count())
     }
 
     /// Estimates the heap memory used, in bytes.
     pub fn heap_bytes(&self) -> usize {
         let expiry_index = self.expiry_index.as_ref();
-        let expiry_index = expiry_index.map_or(0, |all| size_of::<ExpiryIndex>() + all.heap_bytes());
+        let expiry_index =
+            expiry_index.map_or(0, |all| size_of::<ExpiryIndex>() + all.heap_bytes());
         size_of::<SetTable>() + self.table.heap_bytes() + expiry_index
     }
 

@@ -69,7 +69,8 @@ impl<'a> Members<'a> {
     /// Iterates over a range of storage positions, skipping expired members.
     pub fn between(self, positions: Range<usize>) -> impl Iterator<Item = Element<'a>> {
         let gaps = self.gaps();
-        self.set.members_at(positions.filter(move |at| gaps.is_none_or(|big| self.is_live(big, *at))))
+        self.set
+            .members_at(positions.filter(move |at| gaps.is_none_or(|big| self.is_live(big, *at))))
     }
 
     /// Returns the members at the given indexes, each of which must be below [`Members::len`].

@@ -161,7 +161,9 @@ impl Set {
         let encoded = Encoded::new(member);
         match &mut self.repr {
             Repr::Integers(integers) => {
-                let Element::Integer(value) = member else { unreachable!("the set was converted for a non-integer member") };
+                let Element::Integer(value) = member else {
+                    unreachable!("the set was converted for a non-integer member")
+                };
                 integers.push(value);
             }
             Repr::Compact(entries) => entries.push(&[encoded]),

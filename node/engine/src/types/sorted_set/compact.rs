@@ -60,7 +60,8 @@ impl Compact {
         }
         let tail = at..at;
         let header = position.score.to_le_bytes();
-        let length = u8::try_from(position.member.len()).expect("compact members are at most 255 bytes");
+        let length =
+            u8::try_from(position.member.len()).expect("compact members are at most 255 bytes");
         let element = header.into_iter().chain([length]).chain(position.member.iter().copied());
         self.bytes.splice(tail, element);
         self.len += 1;
@@ -73,7 +74,8 @@ impl Compact {
 
     /// Appends an element that sorts last.
     pub fn append(&mut self, position: &SortKey<'_>) {
-        let length = u8::try_from(position.member.len()).expect("compact members are at most 255 bytes");
+        let length =
+            u8::try_from(position.member.len()).expect("compact members are at most 255 bytes");
         buffer::reserve(&mut self.bytes, HEADER + position.member.len());
         self.bytes.extend_from_slice(&position.score.to_le_bytes());
         self.bytes.push(length);

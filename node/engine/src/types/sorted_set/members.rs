@@ -183,7 +183,8 @@ impl Members {
             self.records.fill(id.0 as usize, [&score, bytes].concat());
             return id;
         }
-        let id = u32::try_from(self.records.len()).expect("a sorted set has fewer than 2^32 members");
+        let id =
+            u32::try_from(self.records.len()).expect("a sorted set has fewer than 2^32 members");
         self.records.push(size, |record| {
             record.extend_from_slice(&score);
             record.extend_from_slice(bytes);

@@ -84,7 +84,8 @@ impl RemovedMembers {
 
 impl Removed for RemovedMembers {
     fn allocation_count(&self) -> usize {
-        self.leftovers.allocation_count() + self.whole.as_ref().map_or(0, SortedSet::allocation_count)
+        self.leftovers.allocation_count()
+            + self.whole.as_ref().map_or(0, SortedSet::allocation_count)
     }
 }
 
@@ -252,9 +253,13 @@ impl SortedSet {
             Repr::Big(big) => (None, Some((big.tree.ascend(first), &big.members))),
         };
         let small = small.into_iter().flatten();
-        let small = small.map(|(member, score)| ScoredMember { score, name: MemberRef::Bytes(member) });
+        let small =
+            small.map(|(member, score)| ScoredMember { score, name: MemberRef::Bytes(member) });
         let big = big.into_iter().flat_map(|(elements, members)| {
-            elements.map(move |Element { score, id }| ScoredMember { score, name: MemberRef::Id(members, id) })
+            elements.map(move |Element { score, id }| ScoredMember {
+                score,
+                name: MemberRef::Id(members, id),
+            })
         });
         small.chain(big).take(end.saturating_sub(first))
     }

@@ -134,7 +134,10 @@ fn scan_order_is_independent_of_encoding() {
     }
     let walk = |set: &SortedSet| {
         let mut visited = Vec::new();
-        assert_eq!(set.scan(0, 10, &tuning(0).hasher, |member, _| visited.push(member.to_vec())), 0);
+        assert_eq!(
+            set.scan(0, 10, &tuning(0).hasher, |member, _| visited.push(member.to_vec())),
+            0
+        );
         visited
     };
     assert_ne!(small.encoding(), big.encoding());

@@ -62,7 +62,8 @@ impl ClaimOrder {
     /// Iterates over the entries last delivered at or before `latest_ms`.
     fn until(&self, latest_ms: i64) -> impl Iterator<Item = (ClaimKey, StreamId)> {
         // Released entries count as delivered at time 0.
-        let first = if latest_ms < 0 { ClaimKey::Delivered(i64::MIN) } else { ClaimKey::Released(0) };
+        let first =
+            if latest_ms < 0 { ClaimKey::Delivered(i64::MIN) } else { ClaimKey::Released(0) };
         let all = self.0.iter().flat_map(move |all| all.range((first, StreamId::MIN)..));
         all.copied().take_while(move |(key, _)| *key <= ClaimKey::Delivered(latest_ms))
     }

@@ -18,16 +18,16 @@
 //!
 //! An empty stream is not deleted, because its last ID and groups must persist.
 
+mod claim_order;
 mod group;
 mod groups;
 mod id;
+mod iter;
 mod node;
 mod producers;
 mod progress;
 mod trim;
-mod claim_order;
 mod varint;
-mod iter;
 
 #[cfg(test)]
 mod tests;
@@ -35,11 +35,11 @@ mod tests;
 pub use group::{Consumer, Group, Pending};
 pub use groups::References;
 pub use id::StreamId;
+pub use iter::{Backwards, Forwards};
 pub use node::{Entry, Pairs};
 pub(crate) use node::{Node, listpack_elements};
 pub use producers::Producers;
 pub use trim::{RemovedEntries, Threshold, Trim};
-pub use iter::{Backwards, Forwards};
 
 use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
@@ -160,7 +160,10 @@ impl Stream {
 
     /// Sets the last ID. It must not be less than the ID of the last entry.
     pub fn set_last_id(&mut self, id: StreamId) {
-        assert!(self.last_entry_id().is_none_or(|last| last <= id), "the last ID must not precede the last entry");
+        assert!(
+            self.last_entry_id().is_none_or(|last| last <= id),
+            "the last ID must not precede the last entry"
+        );
         if id < self.last_id {
             // IDs of deleted entries can now be reused.
             self.reset_claim_orders();

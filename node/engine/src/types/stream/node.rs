@@ -20,7 +20,7 @@
 use alloc::vec::Vec;
 
 use super::StreamId;
-use super::varint::{self, zigzag, unzigzag};
+use super::varint::{self, unzigzag, zigzag};
 use crate::types::packed::element::{first, size_of_first};
 use crate::types::packed::{Element, Encoded, trailer_len};
 

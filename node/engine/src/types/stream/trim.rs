@@ -75,7 +75,8 @@ impl Stream {
         let mut trimmed = 0;
         while let Some((&master, node)) = self.nodes.first_key_value() {
             let entries = node.live();
-            let enough = matches!(trim.threshold, Threshold::Length(max_len) if self.len <= max_len);
+            let enough =
+                matches!(trim.threshold, Threshold::Length(max_len) if self.len <= max_len);
             if enough || trim.limit > 0 && trimmed + entries > trim.limit {
                 break;
             }
@@ -172,7 +173,8 @@ impl Stream {
             }
             let mut reached = false;
             for id in ids {
-                reached = matches!(trim.threshold, Threshold::Length(max_len) if self.len <= max_len);
+                reached =
+                    matches!(trim.threshold, Threshold::Length(max_len) if self.len <= max_len);
                 if reached {
                     break;
                 }

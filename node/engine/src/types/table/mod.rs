@@ -20,7 +20,7 @@ mod search;
 use self::hasher::Hasher;
 use self::index::Index;
 pub(crate) use self::search::LookupPrefetch;
-use super::packed::{Element, Encoded, element, decode_entry};
+use super::packed::{Element, Encoded, decode_entry, element};
 use super::records::Records;
 
 /// Entries of `WIDTH` elements each; the first element of an entry is its key.

@@ -11,9 +11,9 @@ use quoris_resp::Writer;
 
 use super::sub;
 use crate::gateway::Gateway;
-use crate::registry::{NodeCommand, NodeCx, Outcome};
 use crate::node_error;
-use crate::users::{DEFAULT, Edit, AclTable, User, RuleError, change, read_file};
+use crate::registry::{NodeCommand, NodeCx, Outcome};
+use crate::users::{AclTable, DEFAULT, Edit, RuleError, User, change, read_file};
 
 const PER_USER: &str = "O(N). Where N is the number of configured users.";
 pub(super) const CLUSTER_WIDE_NOTE: &str =
@@ -58,7 +58,8 @@ pub(super) const SAVE: NodeCommand = NodeCommand::new(
 
 const BAD_NAME: CommandError =
     CommandError::fixed("ERR Usernames can't contain spaces or null characters");
-const DEFAULT_USER_REQUIRED: CommandError = CommandError::fixed("ERR The 'default' user cannot be removed");
+const DEFAULT_USER_REQUIRED: CommandError =
+    CommandError::fixed("ERR The 'default' user cannot be removed");
 const NOT_SAVED: CommandError = CommandError::fixed(
     "ERR There was an error trying to save the ACLs. Please check the server logs for more \
      information",
@@ -105,7 +106,10 @@ pub(super) fn remove(cx: &NodeCx<'_>, holder: PrincipalKind, args: &Args<'_>) ->
                 role.escape_ascii()
             )));
         }
-        Ok(Edit { removed: existing.map(|name| (holder, name.clone())).collect(), ..Edit::default() })
+        Ok(Edit {
+            removed: existing.map(|name| (holder, name.clone())).collect(),
+            ..Edit::default()
+        })
     };
     commit_edit(cx, edit, |edit, reply| reply.count(edit.removed.len()))
 }
@@ -130,7 +134,8 @@ fn load(cx: &mut NodeCx<'_>, _: Args<'_>, _: &mut Writer<'_>) -> Result<Outcome>
         }
         let roster = gateway.users.acl_table();
         let names = roster.describe(RuleFormat::Exact).map(|(name, _)| name);
-        let others = names.filter(|name| *name != (PrincipalKind::User, DEFAULT) && !set.has(*name));
+        let others =
+            names.filter(|name| *name != (PrincipalKind::User, DEFAULT) && !set.has(*name));
         Ok(Edit { removed: others.map(|(holder, name)| (holder, name.to_vec())).collect(), set })
     };
     Ok(commit_edit(cx, edit, |_, reply| reply.ok()))

@@ -134,7 +134,9 @@ fn genpass(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resul
         Some(_) if args.len() > 3 => return Err(CommandError::bad_subcommand("ACL", &args[1])),
         Some(word) => {
             let bits = parse_i64(word).ok_or(error::NOT_INTEGER)?;
-            Some(bits).filter(|bits| (1..=BITS.1).contains(bits)).ok_or(node_error::PASSWORD_BITS)?
+            Some(bits)
+                .filter(|bits| (1..=BITS.1).contains(bits))
+                .ok_or(node_error::PASSWORD_BITS)?
         }
     };
     let digits = (bits as usize).div_ceil(BITS_PER_DIGIT);

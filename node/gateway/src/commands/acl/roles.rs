@@ -6,11 +6,11 @@ use quoris_engine::{Args, Result};
 use quoris_resp::Writer;
 
 use super::ADMIN;
-use super::change::{CLUSTER_WIDE_NOTE, commit_edit, rule_error, remove};
+use super::change::{CLUSTER_WIDE_NOTE, commit_edit, remove, rule_error};
 use super::users::{write_permissions, write_texts};
 use crate::gateway::Gateway;
 use crate::registry::{NodeCommand, NodeCx, Outcome};
-use crate::users::{Edit, Role, AclTable};
+use crate::users::{AclTable, Edit, Role};
 
 const fn sub(name: &'static str, summary: &'static str, args: &'static [Arg]) -> Spec {
     Spec::new(name, Group::Server, "9.2.0", summary)
@@ -39,8 +39,12 @@ pub(super) const GETROLE: NodeCommand = NodeCommand::new(
 
 /// ACL DELROLE role [role …]
 pub(super) const DELROLE: NodeCommand = NodeCommand::new(
-    sub("delrole", "Deletes roles that are not assigned to any user.", &[string("role").multiple()])
-        .differs(CLUSTER_WIDE_NOTE),
+    sub(
+        "delrole",
+        "Deletes roles that are not assigned to any user.",
+        &[string("role").multiple()],
+    )
+    .differs(CLUSTER_WIDE_NOTE),
     |cx, args, _| Ok(remove(cx, PrincipalKind::Role, &args)),
 );
 
@@ -52,7 +56,8 @@ fn setrole(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result<Ou
     let name = args[2].to_vec();
     let rules: Vec<Vec<u8>> = args.from(3).map(<[u8]>::to_vec).collect();
     let edit = move |gateway: &Gateway| {
-        let (existing, context) = (gateway.users.acl_table().roles.get(&name).cloned(), gateway.rule_context());
+        let (existing, context) =
+            (gateway.users.acl_table().roles.get(&name).cloned(), gateway.rule_context());
         let role = existing
             .map_or_else(|| Role::new(&name, context), Ok)
             .and_then(|role| role.with(rules.iter().map(Vec::as_slice), context))

@@ -1,6 +1,6 @@
 //! `ACL GETUSER`, `LIST`, `USERS`, `WHOAMI` and `DRYRUN`.
 
-use quoris_engine::acl::{Permissions, Selector, RuleFormat};
+use quoris_engine::acl::{Permissions, RuleFormat, Selector};
 use quoris_engine::spec::{Flags, Group, Spec, string};
 use quoris_engine::{Args, CommandError, Result, Run};
 use quoris_resp::Writer;
@@ -32,8 +32,10 @@ pub(super) const USERS: NodeCommand = NodeCommand::new(
 );
 
 /// ACL WHOAMI
-pub(super) const WHOAMI: NodeCommand =
-    NodeCommand::new(sub("whoami", "Returns the connection's user name.", &[]).flags(BASE_FLAGS), whoami);
+pub(super) const WHOAMI: NodeCommand = NodeCommand::new(
+    sub("whoami", "Returns the connection's user name.", &[]).flags(BASE_FLAGS),
+    whoami,
+);
 
 /// ACL DRYRUN username command [arg …]
 pub(super) const DRYRUN: NodeCommand = NodeCommand::new(

@@ -46,8 +46,12 @@ pub(super) const NO_EVICT: NodeCommand = NodeCommand::new(
 
 /// CLIENT NO-TOUCH ON|OFF
 pub(super) const NO_TOUCH: NodeCommand = NodeCommand::new(
-    sub("no-touch", "7.2.0", "Stops the connection's reads from updating the LRU/LFU data of keys.")
-        .sub_args(&[SWITCH]),
+    sub(
+        "no-touch",
+        "7.2.0",
+        "Stops the connection's reads from updating the LRU/LFU data of keys.",
+    )
+    .sub_args(&[SWITCH]),
     no_touch,
 );
 

@@ -16,7 +16,12 @@ use crate::tracking::Mode;
 /// Replies are kept in a single buffer, so the reply list fields (`oll`, `omem`) are always 0.
 /// Input and output buffers are shared or pooled unless data has to be retained, so an idle client
 /// has none.
-pub(super) fn write(session: &Session, registry: &Registry, context: &LineContext<'_>, out: &mut String) {
+pub(super) fn write(
+    session: &Session,
+    registry: &Registry,
+    context: &LineContext<'_>,
+    out: &mut String,
+) {
     let seconds = |since_ms: u64| context.now_ms.saturating_sub(since_ms) / 1000;
     let running = session.running_bytes.get();
     let (input, output) = (session.input_bytes().max(running), session.output_bytes());
@@ -90,7 +95,13 @@ fn flags(session: &Session, context: &LineContext<'_>) -> String {
         ('S', session.replica_link.borrow().is_some()),
         ('P', session.is_subscriber.get()),
         ('x', session.is_in_multi()),
-        ('b', matches!(session.park_reason(), ParkReason::AsyncCommand | ParkReason::Blocked | ParkReason::Paused)),
+        (
+            'b',
+            matches!(
+                session.park_reason(),
+                ParkReason::AsyncCommand | ParkReason::Blocked | ParkReason::Paused
+            ),
+        ),
         ('t', track.is_some()),
         ('R', track.as_ref().is_some_and(|track| track.is_redirect_broken)),
         ('B', track.as_ref().is_some_and(|track| track.mode == Mode::Broadcast)),

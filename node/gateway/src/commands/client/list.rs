@@ -68,8 +68,13 @@ fn id(word: &[u8]) -> Result<u64> {
     parse_i64(word).and_then(|id| u64::try_from(id).ok()).ok_or(INVALID_ID)
 }
 
-fn write_client_lines(cx: &NodeCx<'_>, sessions: impl Iterator<Item = Rc<Session>>, reply: &mut Writer<'_>) {
-    let context = LineContext { instruments: &cx.gateway.instruments, now_ms: cx.gateway.clock.unix_ms() };
+fn write_client_lines(
+    cx: &NodeCx<'_>,
+    sessions: impl Iterator<Item = Rc<Session>>,
+    reply: &mut Writer<'_>,
+) {
+    let context =
+        LineContext { instruments: &cx.gateway.instruments, now_ms: cx.gateway.clock.unix_ms() };
     let mut text = String::new();
     sessions.for_each(|one| line::write(&one, &cx.gateway.registry, &context, &mut text));
     reply.verbatim("txt", text.as_bytes());

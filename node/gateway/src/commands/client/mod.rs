@@ -1,9 +1,9 @@
 //! The `CLIENT` commands, which inspect and control connections.
 
+mod current;
 mod kill;
 mod line;
 mod list;
-mod current;
 mod pause;
 mod tracking;
 mod unblock;
@@ -175,7 +175,8 @@ impl ClientType {
 
 /// Returns a client's `CLIENT LIST` line without the trailing newline.
 pub(crate) fn describe(gateway: &Gateway, session: &Session) -> String {
-    let context = LineContext { instruments: &gateway.instruments, now_ms: gateway.clock.unix_ms() };
+    let context =
+        LineContext { instruments: &gateway.instruments, now_ms: gateway.clock.unix_ms() };
     let mut text = String::new();
     line::write(session, &gateway.registry, &context, &mut text);
     text.truncate(text.trim_end().len());

@@ -8,9 +8,9 @@ use quoris_resp::{Writer, parse_i64};
 use tokio::time::Instant;
 
 use super::{ADMIN, sub};
-use crate::registry::{NodeCommand, NodeCx, Outcome};
 use crate::node_error;
 use crate::parking::Pause;
+use crate::registry::{NodeCommand, NodeCx, Outcome};
 
 /// About 32 years. The cap keeps the deadline from overflowing.
 const PAUSE_MAX: Duration = Duration::from_secs(1_000_000_000);

@@ -6,7 +6,7 @@ use quoris_resp::{Writer, parse_i64};
 
 use super::sub;
 use crate::registry::{NodeCommand, NodeCx, Outcome};
-use crate::tracking::{Mode, Options, ClientTracking};
+use crate::tracking::{ClientTracking, Mode, Options};
 
 /// CLIENT CACHING YES|NO
 pub(super) const CACHING: NodeCommand = NodeCommand::new(
@@ -17,7 +17,11 @@ pub(super) const CACHING: NodeCommand = NodeCommand::new(
 
 /// CLIENT GETREDIR
 pub(super) const GETREDIR: NodeCommand = NodeCommand::new(
-    sub("getredir", "6.0.0", "Returns the ID of the client that receives this client's invalidations."),
+    sub(
+        "getredir",
+        "6.0.0",
+        "Returns the ID of the client that receives this client's invalidations.",
+    ),
     getredir,
 );
 

@@ -6,8 +6,8 @@ use quoris_resp::{Writer, parse_i64};
 
 use super::{ADMIN, sub};
 use crate::blocking::UnblockReason;
-use crate::registry::{NodeCommand, NodeCx, Outcome};
 use crate::node_error;
+use crate::registry::{NodeCommand, NodeCx, Outcome};
 
 /// CLIENT UNBLOCK client-id [TIMEOUT | ERROR]
 pub(super) const UNBLOCK: NodeCommand = NodeCommand::new(
@@ -35,7 +35,9 @@ fn unblock(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resul
     let session = u64::try_from(id).ok().and_then(|id| cx.gateway.sessions.get(id));
     let is_ended = session.is_some_and(|session| match session.unblock.take() {
         Some(wait) => wait.send(error).is_ok(),
-        None => cx.gateway.unblock_client(&session, error.map_or(UnblockReason::Timeout, UnblockReason::Error)),
+        None => cx
+            .gateway
+            .unblock_client(&session, error.map_or(UnblockReason::Timeout, UnblockReason::Error)),
     });
     reply.integer(i64::from(is_ended));
     Ok(Outcome::Done)

@@ -158,7 +158,7 @@ async fn snapshot_at(gateway: &Gateway, offset: u64) -> Result<SnapshotFile> {
 }
 
 fn failed(error: &dyn std::error::Error) -> CommandError {
-    tracing::error!(error = %error, "failed to read the backup snapshot");
+    tracing::error!(%error, "failed to read the backup snapshot");
     FAILED
 }
 

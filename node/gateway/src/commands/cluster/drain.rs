@@ -12,14 +12,19 @@ const SOLE_VOTER: CommandError = CommandError::fixed(
 
 /// CLUSTER DRAIN
 pub(super) const DRAIN: NodeCommand = NodeCommand::new(
-    admin("drain", "7.2.0", "Transfers all leadership away from this node and keeps it from being elected.")
-        .differs("Not in Redis. Lasts until `CLUSTER UNDRAIN` or until the node stops."),
+    admin(
+        "drain",
+        "7.2.0",
+        "Transfers all leadership away from this node and keeps it from being elected.",
+    )
+    .differs("Not in Redis. Lasts until `CLUSTER UNDRAIN` or until the node stops."),
     drain,
 );
 
 /// CLUSTER UNDRAIN
 pub(super) const UNDRAIN: NodeCommand = NodeCommand::new(
-    admin("undrain", "7.2.0", "Allows this node to become a leader again.").differs("Not in Redis."),
+    admin("undrain", "7.2.0", "Allows this node to become a leader again.")
+        .differs("Not in Redis."),
     undrain,
 );
 

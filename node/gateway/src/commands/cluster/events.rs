@@ -4,8 +4,8 @@ use std::rc::Rc;
 
 use quoris_engine::spec::{Arg, Spec, integer};
 use quoris_engine::{Args, CommandError, Result, error};
+use quoris_env::event_log::{Event, Query, QueryKind, Record};
 use quoris_resp::{Writer, parse_i64};
-use quoris_world::event_log::{Event, Query, Record, QueryKind};
 
 use super::{admin, cluster};
 use crate::registry::{NodeCommand, NodeCx, Outcome};
@@ -13,8 +13,9 @@ use crate::registry::{NodeCommand, NodeCx, Outcome};
 /// Number of records returned without `COUNT` or `SINCE`.
 const DEFAULT_COUNT: usize = 100;
 
-const UNREADABLE: CommandError =
-    CommandError::fixed("TRYAGAIN this node's event log is currently unreadable; see the server log");
+const UNREADABLE: CommandError = CommandError::fixed(
+    "TRYAGAIN this node's event log is currently unreadable; see the server log",
+);
 
 const ARGUMENTS: &[Arg] = &[
     integer("count").after("COUNT").optional(),
@@ -23,8 +24,10 @@ const ARGUMENTS: &[Arg] = &[
 
 const fn history_spec(name: &'static str, summary: &'static str) -> Spec {
     admin(name, "7.2.0", summary)
-        .differs("Not in Redis. Each node returns its own records; `cluster-cli log events` queries \
-         all nodes.")
+        .differs(
+            "Not in Redis. Each node returns its own records; `cluster-cli log events` queries \
+         all nodes.",
+        )
         .sub_args(ARGUMENTS)
         .complexity("O(N) where N is the number of records returned")
 }

@@ -115,10 +115,12 @@ async fn request_transfer(cluster: &Cluster, leader: NodeId) -> Result {
     match timeout(cluster.timing().failure_timeout(), cluster.request_leadership(leader)).await {
         Ok(Ok(())) => Ok(()),
         Ok(Err(refusal)) if refusal.kind() == ErrorKind::PermissionDenied => {
-            Err(CommandError::text(format!("ERR The master rejected the leadership transfer: {refusal}")))
+            Err(CommandError::text(format!(
+                "ERR The master rejected the leadership transfer: {refusal}"
+            )))
         }
         Ok(Err(error)) => {
-            tracing::warn!(%leader, error = %error, "failed to request a leadership transfer");
+            tracing::warn!(%leader, %error, "failed to request a leadership transfer");
             Err(MASTER_DOWN)
         }
         Err(_) => Err(MASTER_DOWN),

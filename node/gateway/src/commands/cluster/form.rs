@@ -10,16 +10,16 @@ use std::time::Duration;
 use quoris_cluster::{Cluster, JoinState, PlanState};
 use quoris_engine::spec::string;
 use quoris_engine::{Args, CommandError, Result};
+use quoris_env::Exit;
 use quoris_resp::Writer;
 use quoris_topology::Plan;
-use quoris_world::Exit;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{admin, cluster};
 use crate::gateway::Gateway;
+use crate::parking::Pause;
 use crate::registry::{NodeCommand, NodeCx, Outcome};
 use crate::session::Session;
-use crate::parking::Pause;
 
 /// Limit on how long clients are paused.
 const PAUSE_MAX: Duration = Duration::from_secs(30);
@@ -44,9 +44,7 @@ pub(super) const FORM: NodeCommand = NodeCommand::new(
 /// CLUSTER PLANKEY
 pub(super) const PLANKEY: NodeCommand = NodeCommand::new(
     admin("plankey", "7.2.0", "Returns the public key for encrypting a plan for this node.")
-        .differs(
-            "Not in Redis: `cluster-cli` uses it to keep the plan confidential in transit.",
-        ),
+        .differs("Not in Redis: `cluster-cli` uses it to keep the plan confidential in transit."),
     plan_key,
 );
 

@@ -7,8 +7,8 @@ use quoris_engine::{Args, CommandError, Result, Slot, error, version};
 use quoris_resp::{Writer, parse_i64};
 
 use super::{admin, cluster, spec};
-use crate::registry::{NodeCommand, NodeCx, Outcome};
 use crate::node_error;
+use crate::registry::{NodeCommand, NodeCx, Outcome};
 
 const INVALID_SLOT: CommandError = CommandError::fixed("ERR Invalid slot");
 const SLOT_OUT_OF_RANGE: CommandError = CommandError::fixed("ERR Invalid or out of range slot");
@@ -101,7 +101,9 @@ fn flush_slot(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result
     check_flush_mode(&args, 3)?;
     let (is_leader, is_encrypted) = (cx.gateway.shard.is_leader(), cx.session.is_encrypted.get());
     match cx.gateway.routes().decide(slot, is_leader, false, is_encrypted) {
-        Route::Local if is_leader && cx.gateway.shard.engine_version() < version::VALKEY_9_1_COMPAT => {
+        Route::Local
+            if is_leader && cx.gateway.shard.engine_version() < version::VALKEY_9_1_COMPAT =>
+        {
             Err(version::UPGRADE_PENDING)
         }
         Route::Local if is_leader => {

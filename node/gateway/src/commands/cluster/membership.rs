@@ -9,7 +9,7 @@
 use std::rc::Rc;
 use std::time::Duration;
 
-use quoris_cluster::{JoinState, ForgetError, ShardChoice, PlanState};
+use quoris_cluster::{ForgetError, JoinState, PlanState, ShardChoice};
 use quoris_engine::spec::{integer, one_of, string, token};
 use quoris_engine::{Args, CommandError, Result, error};
 use quoris_resp::{Reply, Writer};
@@ -63,10 +63,16 @@ pub(super) const INVITE: NodeCommand = NodeCommand::new(
 
 /// CLUSTER MEET ip port [cluster-bus-port]
 pub(super) const MEET: NodeCommand = NodeCommand::new(
-    admin("meet", "3.0.0", "Joins this empty node, as a new shard, to the cluster of the given node.")
-        .differs("A new node is added by sending the command to that node. On a member, the command only \
-             reconnects to another member that has moved to the address.")
-        .sub_args(&[string("ip"), integer("port"), integer("cluster-bus-port").optional()]),
+    admin(
+        "meet",
+        "3.0.0",
+        "Joins this empty node, as a new shard, to the cluster of the given node.",
+    )
+    .differs(
+        "A new node is added by sending the command to that node. On a member, the command only \
+             reconnects to another member that has moved to the address.",
+    )
+    .sub_args(&[string("ip"), integer("port"), integer("cluster-bus-port").optional()]),
     meet,
 );
 
@@ -189,12 +195,17 @@ fn invite(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result<Out
         let local = session.local.ip().to_canonical().to_string();
         let seed = gateway.identity.hash_seed;
         let placement = place.unwrap_or(ShardChoice::Smallest);
-        let plan = cluster.invite((id, address), placement, local, seed).await.map_err(to_command_error)?;
+        let plan = cluster
+            .invite((id, address), placement, local, seed)
+            .await
+            .map_err(to_command_error)?;
         let text = match key {
             None => plan.to_json(),
             Some(key) => {
                 let sealed = plan.sealed(&key, gateway.entropy.next_key());
-                sealed.ok_or_else(|| to_command_error("Invalid key: expected the reply of CLUSTER PLANKEY"))?
+                sealed.ok_or_else(|| {
+                    to_command_error("Invalid key: expected the reply of CLUSTER PLANKEY")
+                })?
             }
         };
         gateway.reply(&session, |reply| reply.bulk(text.as_bytes()));

@@ -18,9 +18,8 @@ use super::{admin, cluster};
 use crate::gateway::Gateway;
 use crate::registry::{NodeCommand, NodeCx, Outcome};
 
-const TOPOLOGY_UNAVAILABLE: CommandError = CommandError::fixed(
-    "CLUSTERDOWN the topology group cannot commit changes at the moment",
-);
+const TOPOLOGY_UNAVAILABLE: CommandError =
+    CommandError::fixed("CLUSTERDOWN the topology group cannot commit changes at the moment");
 const NO_RANGES: CommandError = CommandError::fixed("ERR No slot ranges specified");
 const NO_END: CommandError = CommandError::fixed("ERR No end slot for final slot range");
 const BAD_SLOT: CommandError = CommandError::fixed("ERR Invalid or out of range slot");
@@ -52,8 +51,12 @@ pub(super) const MIGRATESLOTS: NodeCommand = NodeCommand::new(
 
 /// CLUSTER CANCELSLOTMIGRATIONS
 pub(super) const CANCELSLOTMIGRATIONS: NodeCommand = NodeCommand::new(
-    admin("cancelslotmigrations", "9.0.0", "Cancels all migrations whose outcome is not decided yet.")
-        .differs("Can be sent to any node, and affects the migrations of all shards."),
+    admin(
+        "cancelslotmigrations",
+        "9.0.0",
+        "Cancels all migrations whose outcome is not decided yet.",
+    )
+    .differs("Can be sent to any node, and affects the migrations of all shards."),
     cancel_slot_migrations,
 );
 
@@ -222,7 +225,11 @@ fn shard_of(topology: &Topology, word: &[u8]) -> Result<ShardId> {
 }
 
 /// Splits the requests into one job per request and source shard.
-fn plan_jobs(gateway: &Gateway, topology: &Topology, requests: &[MigrationRequest]) -> Result<Vec<MigrationSpec>> {
+fn plan_jobs(
+    gateway: &Gateway,
+    topology: &Topology,
+    requests: &[MigrationRequest],
+) -> Result<Vec<MigrationSpec>> {
     let mut seen = vec![false; usize::from(SLOT_COUNT)];
     let mut orders: Vec<MigrationSpec> = Vec::new();
     for MigrationRequest { slots, to } in requests {
@@ -242,7 +249,12 @@ fn plan_jobs(gateway: &Gateway, topology: &Topology, requests: &[MigrationReques
             let order = orders[first..].iter().position(|order| order.from == from);
             let order = order.map_or_else(
                 || {
-                    orders.push(MigrationSpec { id: random_job_id(gateway), slots: Vec::new(), from, to: *to });
+                    orders.push(MigrationSpec {
+                        id: random_job_id(gateway),
+                        slots: Vec::new(),
+                        from,
+                        to: *to,
+                    });
                     orders.len() - 1
                 },
                 |at| first + at,

@@ -15,9 +15,9 @@ mod keys;
 mod membership;
 mod migrate;
 mod migrations;
-mod unsupported;
 mod slot_stats;
 mod time;
+mod unsupported;
 mod verify;
 mod views;
 

@@ -8,8 +8,8 @@ use quoris_shard::ResetTimeError;
 use tokio::time::timeout;
 
 use super::admin;
-use crate::registry::{NodeCommand, NodeCx, Outcome};
 use crate::node_error;
+use crate::registry::{NodeCommand, NodeCx, Outcome};
 
 const NOT_THE_LEADER: CommandError =
     CommandError::fixed("ERR You should send CLUSTER RESETTIME to a master");

@@ -4,8 +4,8 @@ use quoris_engine::{Args, CommandError, Result};
 use quoris_resp::Writer;
 
 use super::{admin, cluster};
-use crate::registry::{NodeCommand, NodeCx, Outcome};
 use crate::node_error;
+use crate::registry::{NodeCommand, NodeCx, Outcome};
 
 const NOT_THE_LEADER: CommandError =
     CommandError::fixed("ERR You should send CLUSTER VERIFY to a master");
@@ -16,8 +16,12 @@ const UNSUPPORTED: CommandError = CommandError::fixed(
 
 /// CLUSTER VERIFY
 pub(super) const VERIFY: NodeCommand = NodeCommand::new(
-    admin("verify", "7.2.0", "Verifies that the replicas of the node's shard have identical state.")
-        .differs("Not in Redis. `CLUSTER INFO` reports the result."),
+    admin(
+        "verify",
+        "7.2.0",
+        "Verifies that the replicas of the node's shard have identical state.",
+    )
+    .differs("Not in Redis. `CLUSTER INFO` reports the result."),
     begin,
 );
 

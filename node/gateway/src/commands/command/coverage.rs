@@ -41,7 +41,9 @@ fn implemented_commands_match_the_list() {
         subcommands += usize::from(found.is_some() && name.contains('|'));
         match (found, expected) {
             (Some(_), None) => {}
-            (Some(_), Some(_)) => wrong.push(format!("{name} is implemented: remove its error reply from the list")),
+            (Some(_), Some(_)) => {
+                wrong.push(format!("{name} is implemented: remove its error reply from the list"))
+            }
             (None, None) => wrong.push(format!("{name} is missing")),
             (None, Some(expected)) => {
                 let given = error_reply(&registry, name);

@@ -105,8 +105,9 @@ fn has_movable_keys(spec: &Spec) -> bool {
     let specs = || spec.key_specs.iter().flatten();
     match specs().count() {
         0 => false,
-        1 => !specs()
-            .all(|keys| matches!((keys.begin, keys.find), (BeginSearch::Index(_), FindKeys::Range { .. }))),
+        1 => !specs().all(|keys| {
+            matches!((keys.begin, keys.find), (BeginSearch::Index(_), FindKeys::Range { .. }))
+        }),
         _ => {
             let mut end = None;
             !specs().all(|keys| {

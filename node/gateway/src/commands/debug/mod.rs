@@ -10,8 +10,8 @@ use quoris_engine::{Args, CommandError, Engine, Result, Settings};
 use quoris_resp::{Writer, parse_double, parse_i64};
 
 use super::help;
-use crate::registry::{NodeCommand, NodeCx, Outcome};
 use crate::node_error;
+use crate::registry::{NodeCommand, NodeCx, Outcome};
 
 pub(super) const COMMANDS: &[NodeCommand] = &[DEBUG];
 
@@ -181,7 +181,8 @@ fn reload(cx: &NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
         return Err(if is_known { RELOAD_OPTION } else { BAD_RELOAD });
     }
     // The engine is borrowed if a script called this command, and cannot be replaced then.
-    let mut engine = cx.gateway.shard.engine.try_borrow_mut().map_err(|_| node_error::NOT_IN_EXEC)?;
+    let mut engine =
+        cx.gateway.shard.engine.try_borrow_mut().map_err(|_| node_error::NOT_IN_EXEC)?;
     if engine.is_writing_snapshot() || engine.is_digesting() {
         return Err(SCAN_IN_PROGRESS);
     }
@@ -229,7 +230,11 @@ mod tests {
             ("peak-reset-time", "soon", false),
             ("foo", "bar", false),
         ] {
-            assert_eq!(is_reply_buffer_option(what.as_bytes(), value.as_bytes()), expected, "{what}");
+            assert_eq!(
+                is_reply_buffer_option(what.as_bytes(), value.as_bytes()),
+                expected,
+                "{what}"
+            );
         }
     }
 }

@@ -35,7 +35,11 @@ impl<'a> Facts<'a> {
             status: gateway.shard.status(),
             is_leader: gateway.shard.is_leader(),
             load: gateway.shard.loading.status(&gateway.shard),
-            saving: gateway.shard.try_group().map(|group| group.snapshot_status()).unwrap_or_default(),
+            saving: gateway
+                .shard
+                .try_group()
+                .map(|group| group.snapshot_status())
+                .unwrap_or_default(),
             archiving: gateway.shard.try_group().and_then(|group| group.archive_status()),
             now_us: gateway.clock.unix_us(),
         }

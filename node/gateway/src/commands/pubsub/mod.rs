@@ -5,7 +5,9 @@ mod publish;
 mod subscribe;
 
 use quoris_engine::CommandError;
-use quoris_engine::spec::{Arg, BeginSearch, FindKeys, Flags, Group, KeyAccess, KeySpec, Spec, string};
+use quoris_engine::spec::{
+    Arg, BeginSearch, FindKeys, Flags, Group, KeyAccess, KeySpec, Spec, string,
+};
 use quoris_resp::Protocol;
 
 use crate::registry::{CommandEntry, NodeCommand};
@@ -39,7 +41,10 @@ const fn pubsub_spec(name: &'static str, since: &'static str, summary: &'static 
 /// Returns the error for a command that a subscribed RESP2 client may not run, because it could not
 /// distinguish the reply from a message.
 #[cold]
-pub(crate) fn subscribed_mode_error(session: &Session, entry: &CommandEntry) -> Option<CommandError> {
+pub(crate) fn subscribed_mode_error(
+    session: &Session,
+    entry: &CommandEntry,
+) -> Option<CommandError> {
     const ALLOWED: [&str; 9] = [
         "ping",
         "subscribe",

@@ -25,7 +25,9 @@ pub(super) const SPUBLISH: NodeCommand = NodeCommand::new(
         .args(&[SHARD_CHANNEL, string("message")])
         .keys(shard_channels(0))
         .channels(Channels::One)
-        .differs("Returns 0 in a script, because the number of subscribers differs between replicas.")
+        .differs(
+            "Returns 0 in a script, because the number of subscribers differs between replicas.",
+        )
         .complexity(
             "O(N) where N is the number of clients subscribed to the receiving shard channel.",
         )

@@ -7,9 +7,9 @@ use quoris_engine::{Args, Result};
 use quoris_resp::Writer;
 
 use super::{FLAGS, SHARD_CHANNEL, pubsub_spec, shard_channels};
+use crate::node_error;
 use crate::pubsub::Kind;
 use crate::registry::{NodeCommand, NodeCx, Outcome};
-use crate::node_error;
 use crate::users::check_subscriptions;
 
 const fn sub(name: &'static str, since: &'static str, summary: &'static str) -> Spec {
@@ -27,14 +27,10 @@ pub(super) const SUBSCRIBE: NodeCommand = NodeCommand::new(
 
 /// PSUBSCRIBE pattern [pattern ...]
 pub(super) const PSUBSCRIBE: NodeCommand = NodeCommand::new(
-    sub(
-        "psubscribe",
-        "2.0.0",
-        "Subscribes to all channels that match a pattern.",
-    )
-    .args(&[pattern("pattern").multiple()])
-    .channels(Channels::Patterns)
-    .complexity("O(N) where N is the number of patterns to subscribe to."),
+    sub("psubscribe", "2.0.0", "Subscribes to all channels that match a pattern.")
+        .args(&[pattern("pattern").multiple()])
+        .channels(Channels::Patterns)
+        .complexity("O(N) where N is the number of patterns to subscribe to."),
     |cx, args, reply| subscribe(cx, Kind::Pattern, args, reply),
 );
 
@@ -73,7 +69,12 @@ pub(super) const SUNSUBSCRIBE: NodeCommand = NodeCommand::new(
     |cx, args, reply| unsubscribe(cx, Kind::Shard, args, reply),
 );
 
-fn subscribe(cx: &NodeCx<'_>, kind: Kind, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
+fn subscribe(
+    cx: &NodeCx<'_>,
+    kind: Kind,
+    args: Args<'_>,
+    reply: &mut Writer<'_>,
+) -> Result<Outcome> {
     if kind == Kind::Shard && cx.session.in_exec.get() {
         return Err(node_error::SSUBSCRIBE_DENIED);
     }
@@ -97,7 +98,12 @@ fn subscribe(cx: &NodeCx<'_>, kind: Kind, args: Args<'_>, reply: &mut Writer<'_>
     })))
 }
 
-fn unsubscribe(cx: &NodeCx<'_>, kind: Kind, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
+fn unsubscribe(
+    cx: &NodeCx<'_>,
+    kind: Kind,
+    args: Args<'_>,
+    reply: &mut Writer<'_>,
+) -> Result<Outcome> {
     let names: Vec<&[u8]> = args.from(1).collect();
     let names = Some(&names[..]).filter(|names| !names.is_empty());
     cx.gateway.pubsub.unsubscribe(cx.session, kind, names, reply);

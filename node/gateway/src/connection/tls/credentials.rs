@@ -5,7 +5,7 @@ use std::fmt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use quoris_config::{TlsClientAuth, Config};
+use quoris_config::{Config, TlsClientAuth};
 use quoris_storage::{Disk, read_file, utc};
 use rustls::crypto::{CryptoProvider, ring};
 use rustls::pki_types::pem::PemObject as _;
@@ -186,7 +186,8 @@ impl Credentials {
     fn private_key(&self) -> Result<PrivateKeyDer<'static>, TlsError> {
         let text = String::from_utf8_lossy(&self.key.bytes);
         if text.contains("ENCRYPTED") {
-            let error = "passphrase-protected keys are not supported: decrypt the key with openssl pkey";
+            let error =
+                "passphrase-protected keys are not supported: decrypt the key with openssl pkey";
             return Err(self.key.invalid(error));
         }
         let key = PrivateKeyDer::from_pem_slice(&self.key.bytes);
@@ -221,10 +222,10 @@ impl Credentials {
 
 /// Reads the certificate files in `dir`, ignoring all other files.
 fn files_in(disk: &dyn Disk, dir: &Path) -> Result<Vec<File>, TlsError> {
-    let dir_error = |problem| TlsError { directive: CA_DIR, path: dir.to_owned(), message: problem };
+    let dir_error =
+        |problem| TlsError { directive: CA_DIR, path: dir.to_owned(), message: problem };
     let names = disk.list(dir).map_err(|error| dir_error(error.to_string()))?;
-    let files =
-        names.iter().filter_map(|name| File::read(disk, CA_DIR, &dir.join(name)).ok());
+    let files = names.iter().filter_map(|name| File::read(disk, CA_DIR, &dir.join(name)).ok());
     let files: Vec<_> = files.filter(|file| file.certificates().is_ok()).collect();
     if files.is_empty() {
         return Err(dir_error("the directory contains no PEM certificate".to_owned()));
@@ -242,8 +243,9 @@ fn provider(config: &Config) -> CryptoProvider {
     let mut provider = ring::default_provider();
     if let Some(names) = config.tls_ciphersuites() {
         let known = std::mem::take(&mut provider.cipher_suites);
-        let find =
-            |name| known.iter().find(|suite| format!("{:?}", suite.suite()) == rustls_suite_name(name));
+        let find = |name| {
+            known.iter().find(|suite| format!("{:?}", suite.suite()) == rustls_suite_name(name))
+        };
         provider.cipher_suites = names.split(':').filter_map(find).copied().collect();
         let older = known.iter().filter(|suite| suite.tls13().is_none());
         provider.cipher_suites.extend(older);
@@ -259,6 +261,7 @@ fn rustls_suite_name(name: &str) -> String {
 fn versions(config: &Config) -> Vec<&'static SupportedProtocolVersion> {
     let configured = config.tls_protocols().to_ascii_lowercase();
     let all = [("tlsv1.3", &version::TLS13), ("tlsv1.2", &version::TLS12)];
-    let wanted = all.into_iter().filter(|(name, _)| configured.is_empty() || configured.contains(name));
+    let wanted =
+        all.into_iter().filter(|(name, _)| configured.is_empty() || configured.contains(name));
     wanted.map(|(_, version)| version).collect()
 }

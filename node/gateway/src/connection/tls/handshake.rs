@@ -63,7 +63,10 @@ type StepResult = (Box<ServerConnection>, Result<(), rustls::Error>);
 impl Handshakes {
     /// Starts the handshake thread, which ends when this value is dropped. Handshakes run inline if
     /// offloading is disabled or the thread cannot be created.
-    #[expect(clippy::disallowed_methods, reason = "this is the one place that starts the handshake thread")]
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "this is the one place that starts the handshake thread"
+    )]
     pub(super) fn start(offload: Offload) -> Self {
         if offload == Offload::Inline {
             return Handshakes { queue: None };

@@ -20,8 +20,8 @@ use std::sync::Arc;
 
 use quoris_config::Config;
 use quoris_consensus::{Offload, Transport};
+use quoris_env::{Clock, Env};
 use quoris_storage::Disk;
-use quoris_world::{Clock, Env};
 use rustls::ServerConfig;
 use tokio::io::{AsyncRead, AsyncWrite};
 
@@ -75,7 +75,7 @@ impl Tls {
             let credentials = Credentials::read(config, &*tls.disk)?;
             if let Some(error) = credentials.validity_error(tls.clock.unix_ms()) {
                 // Start anyway: plain connections and clients that skip verification still work.
-                tracing::error!(error = %error, "the TLS certificate is not currently valid");
+                tracing::error!(%error, "the TLS certificate is not currently valid");
             }
             tls.activate(config, &credentials)?;
         }
@@ -98,15 +98,16 @@ impl Tls {
     /// Reloads the files once they have changed and then stayed the same for two consecutive
     /// checks.
     pub(crate) fn reload_if_changed(&self, config: &Config) {
-        let Some(active) = self.active.borrow().as_ref().map(|active| active.fingerprint)
-        else {
+        let Some(active) = self.active.borrow().as_ref().map(|active| active.fingerprint) else {
             return;
         };
         let credentials = match Credentials::read(config, &*self.disk) {
             Ok(credentials) => credentials,
             Err(error) => {
-                if self.pending.replace(Some(PendingReload::Unreadable)) != Some(PendingReload::Unreadable) {
-                    tracing::error!(error = %error, "failed to reload TLS files; keeping the previous ones");
+                if self.pending.replace(Some(PendingReload::Unreadable))
+                    != Some(PendingReload::Unreadable)
+                {
+                    tracing::error!(%error, "failed to reload TLS files; keeping the previous ones");
                 }
                 return;
             }
@@ -116,7 +117,7 @@ impl Tls {
             self.pending.set(None);
         } else if self.pending.get() == Some(PendingReload::Changed(fingerprint)) {
             if let Err(error) = self.replace(config, &credentials) {
-                tracing::error!(error = %error, "failed to reload TLS files; keeping the previous ones");
+                tracing::error!(%error, "failed to reload TLS files; keeping the previous ones");
                 self.pending.set(Some(PendingReload::Invalid(fingerprint)));
             } else {
                 tracing::info!("reloaded the TLS certificate");
@@ -140,7 +141,12 @@ impl Tls {
             None => Rc::new(Handshakes::start(self.offload)),
         };
         let fingerprint = credentials.fingerprint();
-        *active = Some(ActiveTls { server, handshakes, fingerprint, expires_at_ms: credentials.expires_at_ms() });
+        *active = Some(ActiveTls {
+            server,
+            handshakes,
+            fingerprint,
+            expires_at_ms: credentials.expires_at_ms(),
+        });
         self.pending.set(None);
         Ok(())
     }

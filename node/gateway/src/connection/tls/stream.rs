@@ -166,7 +166,9 @@ impl<S: AsyncWrite + Unpin> io::Write for SyncWriter<'_, '_, S> {
     fn write_vectored(&mut self, records: &[IoSlice<'_>]) -> io::Result<usize> {
         match records {
             [record] => self.write(record),
-            _ => pending_as_would_block(Pin::new(&mut *self.stream).poll_write_vectored(self.cx, records)),
+            _ => pending_as_would_block(
+                Pin::new(&mut *self.stream).poll_write_vectored(self.cx, records),
+            ),
         }
     }
 

@@ -4,7 +4,7 @@ use mlua::{Lua, MultiValue, Table, Value};
 
 use super::{DEPTH_MAX, Settings};
 use crate::api::{bad_argument, text};
-use crate::libraries::{NativeResult, NativeError, one};
+use crate::libraries::{NativeError, NativeResult, one};
 use crate::meter::Meter;
 
 pub(super) fn decode(lua: &Lua, meter: &Meter, args: &MultiValue) -> NativeResult {
@@ -64,7 +64,9 @@ impl Token {
             TokenKind::Error(message) => message,
         };
         let position = self.at + 1;
-        NativeError::Message(format!("Expected {expected} but found {found} at character {position}"))
+        NativeError::Message(format!(
+            "Expected {expected} but found {found} at character {position}"
+        ))
     }
 }
 
@@ -166,7 +168,11 @@ impl Decoder<'_> {
             return Err(token.unexpected("object key string"));
         };
         let colon = self.next();
-        if matches!(colon.kind, TokenKind::Colon) { Ok(key) } else { Err(colon.unexpected("colon")) }
+        if matches!(colon.kind, TokenKind::Colon) {
+            Ok(key)
+        } else {
+            Err(colon.unexpected("colon"))
+        }
     }
 
     /// Returns the byte at offset `at`, or NUL past the end. A NUL in the input also ends it.

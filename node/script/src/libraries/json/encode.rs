@@ -5,7 +5,7 @@ use mlua::{Lua, MultiValue, Table, Value};
 use super::{DEPTH_MAX, InvalidNumbers, Settings, as_index};
 use crate::api::bad_argument;
 use crate::buffer::Buffer;
-use crate::libraries::{NativeResult, as_number, with_stack_space, one};
+use crate::libraries::{NativeResult, as_number, one, with_stack_space};
 use crate::meter::Meter;
 use crate::number;
 
@@ -151,7 +151,9 @@ impl Encoder<'_> {
                 }
                 other => {
                     let kind = other.type_name();
-                    return Err(cannot_serialize(kind, "table key must be a number or string").into());
+                    return Err(
+                        cannot_serialize(kind, "table key must be a number or string").into()
+                    );
                 }
             }
             self.out.append(b":")?;

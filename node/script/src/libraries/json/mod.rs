@@ -9,13 +9,15 @@ use std::cell::Cell;
 
 use mlua::{Lua, MultiValue, Table, Value};
 
-use super::{NativeResult, NativeFn, as_number, one};
+use super::{NativeFn, NativeResult, as_number, one};
 use crate::api::{bad_argument, integer};
 use crate::meter::Meter;
 
 pub(super) const FUNCTIONS: &[(&str, NativeFn)] = &[
     ("decode", decode::decode),
-    ("decode_invalid_numbers", |lua, meter, args| set_switch(lua, args, &meter.json.decode_invalid)),
+    ("decode_invalid_numbers", |lua, meter, args| {
+        set_switch(lua, args, &meter.json.decode_invalid)
+    }),
     ("decode_max_depth", |_, meter, args| set_max_depth(args, &meter.json.decode_depth)),
     ("encode", encode::encode),
     ("encode_invalid_numbers", encode_invalid_numbers),

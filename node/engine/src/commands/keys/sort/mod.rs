@@ -26,8 +26,8 @@ use crate::growth::{Growth, LIST_OVERHEAD, Meter, REPEATED_WORK_MAX};
 use crate::keyspace::Value;
 use crate::slot::Slot;
 use crate::spec::{
-    Arg, BeginSearch, Categories, Flags, Group, KeyAccess, KeySpec, KeywordOption, Spec, block, integer,
-    key, one_of, pattern as pattern_arg, token,
+    Arg, BeginSearch, Categories, Flags, Group, KeyAccess, KeySpec, KeywordOption, Spec, block,
+    integer, key, one_of, pattern as pattern_arg, token,
 };
 use crate::types::{End, List, ListLimits};
 use crate::version::{REDIS_8_8, RESOURCE_LIMITS};
@@ -90,7 +90,11 @@ const SORTED: KeySpec = KeySpec::single(1).access(KeyAccess::READ);
 /// The keys that `BY` and `GET` read. Their names depend on the elements.
 const DERIVED: KeySpec = KeySpec::unknown().access(KeyAccess::READ);
 const STORED: KeySpec = KeySpec {
-    begin: BeginSearch::Option(KeywordOption::new("STORE", 2, &[("LIMIT", 2), ("GET", 1), ("BY", 1)])),
+    begin: BeginSearch::Option(KeywordOption::new(
+        "STORE",
+        2,
+        &[("LIMIT", 2), ("GET", 1), ("BY", 1)],
+    )),
     ..KeySpec::single(0).access(KeyAccess::OVERWRITE)
 };
 
@@ -179,7 +183,8 @@ fn sort(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result 
     let list = build_list(&found, &query, &keys, ListLimits::new(cx.settings()), max_bytes)?;
     cx.charge(bytes)?;
     let word = args.from(0).position(|word| core::ptr::eq(word, destination));
-    let (destination, len) = (cx.key(&args, word.expect("the destination is one of the arguments")), list.len());
+    let (destination, len) =
+        (cx.key(&args, word.expect("the destination is one of the arguments")), list.len());
     if len > 0 {
         cx.put(&destination, Value::List(Box::new(list)), Expiry::Clear);
         cx.changed(&destination, EventClass::List, "sortstore");

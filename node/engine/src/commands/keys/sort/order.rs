@@ -133,7 +133,8 @@ fn sort_numbers(
         found.iter().map(|element| by.with(keys, element, weight)).collect();
     let weights = weights.ok_or(NOT_NUMBERS)?;
     sort_by(found, query, |one, other| {
-        let by_weight = weights[one.0].partial_cmp(&weights[other.0]).expect("weights are never NaN");
+        let by_weight =
+            weights[one.0].partial_cmp(&weights[other.0]).expect("weights are never NaN");
         by_weight.then_with(|| one.1.cmp(other.1))
     });
     Ok(())

@@ -53,10 +53,7 @@ pub(super) const FIELDS: Fields = &[
     ("maxmemory", gauge("redis_memory_max_bytes", "The maxmemory limit; 0 for none")),
     (
         "mem_fragmentation_ratio",
-        gauge(
-            "redis_mem_fragmentation_ratio",
-            "Ratio of resident set size to allocated memory",
-        ),
+        gauge("redis_mem_fragmentation_ratio", "Ratio of resident set size to allocated memory"),
     ),
     ("keyspace_hits", counter("redis_keyspace_hits", "Successful key lookups")),
     ("keyspace_misses", counter("redis_keyspace_misses", "Failed key lookups")),
@@ -84,10 +81,7 @@ pub(super) const FIELDS: Fields = &[
         "aof_last_write_status",
         gauge("redis_aof_last_write_status", "0 if the log cannot be written"),
     ),
-    (
-        "quoris_term",
-        gauge("quoris_term", "Raft term of the shard; increases with each election"),
-    ),
+    ("quoris_term", gauge("quoris_term", "Raft term of the shard; increases with each election")),
     ("quoris_voters", gauge("quoris_voters", "Voting members of the shard")),
     ("quoris_last_index", gauge("quoris_last_index", "Index of the last log entry")),
     ("quoris_commit_index", gauge("quoris_commit_index", "Index of the last committed entry")),
@@ -100,15 +94,15 @@ pub(super) const FIELDS: Fields = &[
         gauge("quoris_nodes_at_odds", "Replicas that differ without a quorum on any state"),
     ),
     ("quoris_archive_status", gauge("quoris_archive_status", "0 if the archive cannot be written")),
-    (
-        "quoris_archive_lag",
-        gauge("quoris_archive_lag", "Applied entries not yet archived"),
-    ),
+    ("quoris_archive_lag", gauge("quoris_archive_lag", "Applied entries not yet archived")),
     (
         "quoris_disk_total_bytes",
         gauge("quoris_disk_total_bytes", "Size of the data directory's file system"),
     ),
-    ("quoris_disk_free_bytes", gauge("quoris_disk_free_bytes", "Free space for the data directory")),
+    (
+        "quoris_disk_free_bytes",
+        gauge("quoris_disk_free_bytes", "Free space for the data directory"),
+    ),
 ];
 
 /// Metrics that mirror a `CLUSTER INFO` field.

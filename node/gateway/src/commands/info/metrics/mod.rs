@@ -70,7 +70,8 @@ pub(crate) fn samples(gateway: &Gateway) -> Vec<Sample> {
     let label_names =
         ["role", "redis_version", "quoris_version", "redis_mode", "maxmemory_policy", "run_id"];
     let label_values = label_names.map(|name| (name, text(name)));
-    let mut labels: Vec<_> = label_values.iter().map(|(name, value)| (*name, value.as_str())).collect();
+    let mut labels: Vec<_> =
+        label_values.iter().map(|(name, value)| (*name, value.as_str())).collect();
     labels.push(("shard", gateway.identity.shard.as_str()));
     add(&INSTANCE, &labels, Value::Number(1.0));
     add(&LEADS, &[], Value::Number(f64::from(u8::from(facts.is_leader))));

@@ -35,9 +35,7 @@ pub enum Event {
         leaderless_ms: Option<u64>,
     },
     /// A node has become unreachable.
-    NodeLost {
-        node: EventNode,
-    },
+    NodeLost { node: EventNode },
     /// A node is reachable again.
     NodeFound {
         node: EventNode,
@@ -46,19 +44,11 @@ pub enum Event {
         silent_ms: Option<u64>,
     },
     /// A cluster was bootstrapped.
-    ClusterFormed {
-        nodes: usize,
-        shards: usize,
-    },
+    ClusterFormed { nodes: usize, shards: usize },
     /// A node has joined the cluster.
-    NodeJoined {
-        node: EventNode,
-        shard: ShardId,
-    },
+    NodeJoined { node: EventNode, shard: ShardId },
     /// A node was removed from the cluster.
-    NodeLeft {
-        node: EventNode,
-    },
+    NodeLeft { node: EventNode },
     /// A node's address has changed.
     NodeMoved {
         /// The node, with its new address.
@@ -92,10 +82,7 @@ pub enum Event {
         reason: String,
     },
     /// A slot migration was canceled.
-    MigrationCancelled {
-        job: JobId,
-        slots: String,
-    },
+    MigrationCancelled { job: JobId, slots: String },
     /// A directive of this node was changed.
     ConfigChanged {
         directive: String,
@@ -150,9 +137,7 @@ pub enum Event {
         group: String,
     },
     /// Events were dropped because the queue was full.
-    EventsLost {
-        count: u64,
-    },
+    EventsLost { count: u64 },
 }
 
 /// Identifies a node in an event.
@@ -244,7 +229,10 @@ impl fmt::Display for Event {
             Event::SlotsMoved { slots, to: None } => write!(f, "slots {slots} have no owner now"),
             Event::MigrationBegun { job, slots, from, to } => {
                 let (from, to) = (short(*from), short(*to));
-                write!(f, "migration of slots {slots} from shard {from} to {to} started as job {job}")
+                write!(
+                    f,
+                    "migration of slots {slots} from shard {from} to {to} started as job {job}"
+                )
             }
             Event::MigrationRepeated { job, attempt, reason } => {
                 write!(f, "migration job {job} started attempt {attempt}")?;

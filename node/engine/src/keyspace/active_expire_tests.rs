@@ -117,7 +117,8 @@ fn scan_matches_reference_model() {
 /// Creates `len` keys with one hash tag, expiring evenly over the next 100 seconds.
 fn single_slot(len: u64) -> Fixture {
     let mut fixture = Fixture::new();
-    (0..len).for_each(|n| fixture.set(&format!("{{t}}{n}"), Some(START_MS + 1 + n * 100_000 / len)));
+    (0..len)
+        .for_each(|n| fixture.set(&format!("{{t}}{n}"), Some(START_MS + 1 + n * 100_000 / len)));
     fixture
 }
 

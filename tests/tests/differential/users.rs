@@ -4,9 +4,9 @@
 use std::fmt::Write as _;
 
 use quoris_resp::Reply;
+use quoris_tests::client::{RespConnection, text};
 use quoris_tests::node::Node;
 use quoris_tests::oracle::Redis;
-use quoris_tests::client::{RespConnection, text};
 
 use super::number;
 

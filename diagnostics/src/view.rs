@@ -100,11 +100,8 @@ impl View {
         source: &Address,
         tls: bool,
     ) -> Result<Self, MalformedReply> {
-        let shards: Option<Vec<Shard>> = reply
-            .items()
-            .iter()
-            .map(|shard| parse_shard(shard, cluster, source, tls))
-            .collect();
+        let shards: Option<Vec<Shard>> =
+            reply.items().iter().map(|shard| parse_shard(shard, cluster, source, tls)).collect();
         let shards = shards.ok_or_else(|| {
             MalformedReply(format!(
                 "cannot parse the reply of {source} to CLUSTER SHARDS; check that it is \

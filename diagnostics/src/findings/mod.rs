@@ -115,7 +115,7 @@ fn texts(findings: &[Finding]) -> Vec<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::status::fixture::{status_from_view, healthy_view};
+    use crate::status::fixture::{healthy_view, status_from_view};
 
     #[test]
     fn healthy_cluster_has_no_findings() {

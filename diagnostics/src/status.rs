@@ -128,13 +128,18 @@ impl ClusterStatus {
     /// Combines reports, keyed by node ID. Uses the view of `first` unless another node has a
     /// higher epoch, so that a lagging node does not determine the result. Panics if `first` has no
     /// report.
-    pub fn from_reports(first: &str, mut reports: BTreeMap<String, Result<NodeReport, String>>) -> Self {
+    pub fn from_reports(
+        first: &str,
+        mut reports: BTreeMap<String, Result<NodeReport, String>>,
+    ) -> Self {
         let responses = || reports.values().filter_map(|outcome| outcome.as_ref().ok());
-        let first = responses().find(|report| report.id == first).expect("the first node has a report");
+        let first =
+            responses().find(|report| report.id == first).expect("the first node has a report");
         let newest = responses()
             .fold(first, |best, report| if report.epoch() > best.epoch() { report } else { best });
         let view = newest.view.clone();
-        let not_queried = || Err("not queried: the node joined while the status was being collected".into());
+        let not_queried =
+            || Err("not queried: the node joined while the status was being collected".into());
         let nodes = view
             .members()
             .map(|member| MemberStatus {
@@ -267,7 +272,7 @@ pub fn key_count(info: &Fields) -> u64 {
 pub mod fixture {
     //! A sample cluster with two shards of three nodes, for tests.
 
-    use super::{Address, MemberStatus, Fields, Instant, Member, NodeReport, ClusterStatus, View};
+    use super::{Address, ClusterStatus, Fields, Instant, Member, MemberStatus, NodeReport, View};
     use crate::{
         health::{GroupHealth, NodeHealth},
         view::{Role, Shard},

@@ -6,7 +6,7 @@ use crate::{
     findings::{Severity, diagnose, worst_severity},
     health::{Group, local_problem},
     job::Job,
-    status::{MemberStatus, ClusterStatus, info_number},
+    status::{ClusterStatus, MemberStatus, info_number},
     view::{Role, Shard},
 };
 
@@ -23,7 +23,10 @@ pub fn health_label(node_status: &MemberStatus, status: &ClusterStatus) -> &'sta
     let topology = Group::topology(status);
     let misses_topology = topology.committer().is_some() && !topology.replicates_to(id);
     let is = |field: &str| {
-        node_status.report.as_ref().is_ok_and(|report| info_number(&report.server_info, field) == Some(1))
+        node_status
+            .report
+            .as_ref()
+            .is_ok_and(|report| info_number(&report.server_info, field) == Some(1))
     };
     match () {
         () if node_status.report.is_err() => "no answer",
@@ -77,7 +80,7 @@ fn shard_value(shard: &Shard, status: &ClusterStatus) -> Value {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::status::fixture::{status_from_view, healthy_view};
+    use crate::status::fixture::{healthy_view, status_from_view};
 
     #[test]
     fn json_reflects_cluster_status() {

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use super::{Finding, Severity};
 use crate::{
-    status::{NodeReport, ClusterStatus, info_number},
-    table::{format_bytes, pluralize, format_count},
+    status::{ClusterStatus, NodeReport, info_number},
+    table::{format_bytes, format_count, pluralize},
     view::Member,
 };
 
@@ -43,7 +43,8 @@ pub fn check(status: &ClusterStatus) -> Vec<Finding> {
 
 fn check_last_snapshot(member: &Member, report: &NodeReport) -> Option<Finding> {
     let address = &member.address;
-    let has_value = |field: &str, word: &str| report.server_info.get(field).is_some_and(|it| it == word);
+    let has_value =
+        |field: &str, word: &str| report.server_info.get(field).is_some_and(|it| it == word);
     if has_value("rdb_last_bgsave_status", "err") {
         return Some(Finding::degraded(
             format!("{address} could not write its last snapshot"),
@@ -74,7 +75,11 @@ fn check_disk_space(status: &ClusterStatus) -> Vec<Finding> {
             _ => format!("{} on {host}", pluralize(members.len() as u64, "node")),
         };
         Finding::advice(
-            format!("the disk of {owner} has {} left of {}", format_bytes(free), format_bytes(total)),
+            format!(
+                "the disk of {owner} has {} left of {}",
+                format_bytes(free),
+                format_bytes(total)
+            ),
             "A node with a full disk stops acknowledging writes. Free some space or move the \
              node.",
         )
@@ -128,7 +133,8 @@ fn clock_severity(off_us: i64) -> Severity {
 fn check_shard_time(member: &Member, report: &NodeReport) -> Option<Finding> {
     // Only a leader reports skew. On a follower, a slow clock would look like shard time being ahead.
     info_number::<i64>(&report.server_info, "quoris_clock_skew_ms")?;
-    let ahead_us = info_number::<i64>(&report.server_info, "quoris_time_ahead_ms")?.saturating_mul(1000);
+    let ahead_us =
+        info_number::<i64>(&report.server_info, "quoris_time_ahead_ms")?.saturating_mul(1000);
     (ahead_us > CLOCK_SKEW_MAX_US).then(|| {
         let (address, seconds) = (&member.address, ahead_us as f64 / 1e6);
         Finding::new(
@@ -143,7 +149,9 @@ fn check_shard_time(member: &Member, report: &NodeReport) -> Option<Finding> {
 }
 
 fn check_clocks(status: &ClusterStatus) -> Vec<Finding> {
-    let Some(moment) = status.reports().map(|report| report.requested_at).min() else { return Vec::new() };
+    let Some(moment) = status.reports().map(|report| report.requested_at).min() else {
+        return Vec::new();
+    };
     let mut times: Vec<i64> =
         status.reports().filter_map(|report| report.time_at(moment)).collect();
     times.sort_unstable();
@@ -188,12 +196,14 @@ mod tests {
     use std::time::Duration;
 
     use super::{super::texts, *};
-    use crate::status::fixture::{status_from_view, healthy_view};
+    use crate::status::fixture::{healthy_view, status_from_view};
 
     fn with(fields: &[(&str, &str)]) -> Vec<String> {
         let mut status = status_from_view(healthy_view());
         let report = status.nodes[1].report.as_mut().expect("it answered");
-        report.server_info.extend(fields.iter().map(|(name, value)| ((*name).into(), (*value).into())));
+        report
+            .server_info
+            .extend(fields.iter().map(|(name, value)| ((*name).into(), (*value).into())));
         texts(&check(&status))
     }
 
@@ -248,10 +258,7 @@ mod tests {
             report.server_info.insert("server_time_usec".into(), time.to_string());
         }
         let found = texts(&check(&status));
-        assert_eq!(
-            found,
-            ["advice: the clock of 127.0.0.1:7004 is 2.5 s behind the other nodes"]
-        );
+        assert_eq!(found, ["advice: the clock of 127.0.0.1:7004 is 2.5 s behind the other nodes"]);
     }
 
     #[test]

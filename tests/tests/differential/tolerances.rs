@@ -3,8 +3,8 @@
 
 use quoris_resp::Reply;
 
-use super::scenario::Step;
 use super::harness::is_message;
+use super::scenario::Step;
 
 /// Returns whether a connection received the same bytes, or what Redis 7.2 would send instead.
 pub fn is_same(step: &Step, ours: &[u8], theirs: &[u8]) -> bool {

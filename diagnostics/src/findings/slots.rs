@@ -26,7 +26,11 @@ pub fn check(status: &ClusterStatus) -> Vec<Finding> {
     let uneven = shards.filter(|(_, count)| (*count as f64 - share).abs() > share * IMBALANCE_MAX);
     let Some((index, count)) = uneven.min_by_key(|(_, count)| *count) else { return Vec::new() };
     let finding = Finding::advice(
-        format!("shard {} has {} of {SLOT_COUNT}", shard_letter(index), pluralize(count as u64, "slot")),
+        format!(
+            "shard {} has {} of {SLOT_COUNT}",
+            shard_letter(index),
+            pluralize(count as u64, "slot")
+        ),
         "Slots are unevenly distributed. If that is not intended, rebalance them. Use `--by \
          keys`, `bytes` or `load` to balance by something other than slot count.",
     );
@@ -36,7 +40,7 @@ pub fn check(status: &ClusterStatus) -> Vec<Finding> {
 #[cfg(test)]
 mod tests {
     use super::{super::texts, *};
-    use crate::status::fixture::{status_from_view, healthy_view};
+    use crate::status::fixture::{healthy_view, status_from_view};
 
     #[test]
     fn unowned_slots_are_reported() {

@@ -15,15 +15,15 @@
 //! event names the affected node or shard, but not the time or the recording node.
 
 mod event;
-mod writer;
 mod sample;
+mod writer;
 
 use futures::future::LocalBoxFuture;
 use quoris_storage::event_store::RecordId;
 
 pub use self::event::{Event, EventNode};
-pub use self::writer::EventLogWriter;
 pub use self::sample::{PERIOD as SAMPLE_PERIOD, Sample};
+pub use self::writer::EventLogWriter;
 
 /// Records events and metric samples. Confined to the node thread.
 pub trait EventLog {
@@ -40,7 +40,10 @@ pub trait EventLog {
     fn open(&self);
 
     /// Returns the matching records, oldest first.
-    fn read(&self, query: Query) -> LocalBoxFuture<'static, Result<Vec<Record>, EventLogUnavailable>>;
+    fn read(
+        &self,
+        query: Query,
+    ) -> LocalBoxFuture<'static, Result<Vec<Record>, EventLogUnavailable>>;
 }
 
 /// Selects records of the event log.

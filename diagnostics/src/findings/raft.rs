@@ -23,7 +23,12 @@ pub fn check(status: &ClusterStatus) -> Vec<Finding> {
     let topology = Group::topology(status);
     let mut findings = Vec::new();
     for (index, shard) in status.view.shards.iter().enumerate() {
-        findings.extend(check_shard(&format!("shard {}", shard_letter(index)), shard, &topology, status));
+        findings.extend(check_shard(
+            &format!("shard {}", shard_letter(index)),
+            shard,
+            &topology,
+            status,
+        ));
     }
     if let Some((_, leader)) = topology.committer() {
         findings.extend(leader.is_reconfiguring.then(|| reconfiguring("the topology group")));
@@ -37,7 +42,12 @@ pub fn check(status: &ClusterStatus) -> Vec<Finding> {
     findings
 }
 
-fn check_shard(name: &str, shard: &Shard, topology: &Group<'_>, status: &ClusterStatus) -> Vec<Finding> {
+fn check_shard(
+    name: &str,
+    shard: &Shard,
+    topology: &Group<'_>,
+    status: &ClusterStatus,
+) -> Vec<Finding> {
     let group = Group::shard(status, shard);
     let mut findings = Vec::new();
     if let Some((leader, state)) = group.committer() {
@@ -137,7 +147,8 @@ fn check_member(
                 return Some(Finding::degraded(text, format!("{advice} Error: {error}")));
             }
             let advice = "Restart it, or replace it with an empty node if it is permanently lost.";
-            let command = format!("replace-node {address} NEW:PORT --node {}", status.contact_address());
+            let command =
+                format!("replace-node {address} NEW:PORT --node {}", status.contact_address());
             let finding = Finding::degraded(text, format!("{advice} Error: {error}"));
             return Some(finding.with_fix(command));
         }
@@ -217,7 +228,7 @@ mod tests {
     use super::{super::texts, *};
     use crate::{
         health::{NodeHealth, UnreachablePeer},
-        status::fixture::{status_from_view, healthy_view},
+        status::fixture::{healthy_view, status_from_view},
         view::Role,
     };
 

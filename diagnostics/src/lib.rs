@@ -6,11 +6,11 @@
 //! [`ClusterStatus`](status::ClusterStatus), which [`findings`] evaluates. This crate does no I/O.
 
 pub mod address;
-pub mod json;
 pub mod endpoint;
 pub mod findings;
 pub mod health;
 pub mod job;
+pub mod json;
 pub mod naming;
 pub mod reply;
 pub mod status;

@@ -107,7 +107,7 @@ pub fn readiness(id: &str, health: &NodeHealth, with_topology: bool) -> Result<(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::status::fixture::{status_from_view, healthy_view};
+    use crate::status::fixture::{healthy_view, status_from_view};
 
     #[test]
     fn readiness_names_the_first_unmet_condition() {

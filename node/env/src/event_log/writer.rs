@@ -20,7 +20,7 @@ use serde::Serialize;
 use tokio::sync::oneshot;
 
 use super::sample::RESOLUTIONS;
-use super::{Event, EventLog, Query, Record, Sample, EventLogUnavailable, QueryKind};
+use super::{Event, EventLog, EventLogUnavailable, Query, QueryKind, Record, Sample};
 use crate::Clock;
 
 /// Capacity of the queue, which also buffers events until the database is open.
@@ -112,7 +112,10 @@ impl EventLog for EventLogWriter {
         }
     }
 
-    fn read(&self, query: Query) -> LocalBoxFuture<'static, Result<Vec<Record>, EventLogUnavailable>> {
+    fn read(
+        &self,
+        query: Query,
+    ) -> LocalBoxFuture<'static, Result<Vec<Record>, EventLogUnavailable>> {
         let (answer, answered) = oneshot::channel();
         if !self.send(Message::Read(query, answer)) {
             return Box::pin(std::future::ready(Err(EventLogUnavailable)));
@@ -151,7 +154,9 @@ fn run_writer(dir: &Path, messages: Receiver<Message>) {
             Err(panic) => panic.to_string(),
         };
         match storage::EventStore::set_aside(dir) {
-            Ok(old) => tracing::warn!(path = %old.display(), error = %problem, "the event log is unreadable and was set aside; starting a new one"),
+            Ok(old) => {
+                tracing::warn!(path = %old.display(), error = %problem, "the event log is unreadable and was set aside; starting a new one")
+            }
             Err(error) => {
                 tracing::warn!(%error, "event log disabled");
                 return;

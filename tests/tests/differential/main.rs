@@ -15,18 +15,18 @@
 #[path = "../../../node/engine/tests/oracle/grammar.rs"]
 mod grammar;
 
-mod scenario;
 mod harness;
+mod scenario;
 mod tolerances;
 mod users;
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
-use scenario::{Step, generate, shrink};
 use grammar::Grammar;
 use quoris_tests::node::Node;
 use quoris_tests::oracle::Redis;
+use scenario::{Step, generate, shrink};
 
 /// The default number of scenarios.
 const SEEDS: u64 = 150;
@@ -76,7 +76,10 @@ fn compare(servers: [SocketAddr; 2], count: usize, steps: &[Step]) -> Result<(),
     if ours == theirs {
         return Ok(());
     }
-    Err((steps.len(), format!("--- final state of Quoris\n{ours}--- final state of Redis\n{theirs}")))
+    Err((
+        steps.len(),
+        format!("--- final state of Quoris\n{ours}--- final state of Redis\n{theirs}"),
+    ))
 }
 
 #[test]

@@ -55,10 +55,10 @@ fn check_placement(index: usize, shard: &Shard, status: &ClusterStatus) -> Optio
         "The shard loses its quorum if that host or zone fails. Replace one of these nodes \
          with an empty node elsewhere.",
     );
-    Some(
-        finding
-            .with_fix(format_args!("replace-node OLD:PORT NEW:PORT --node {}", status.contact_address())),
-    )
+    Some(finding.with_fix(format_args!(
+        "replace-node OLD:PORT NEW:PORT --node {}",
+        status.contact_address()
+    )))
 }
 
 /// Leaders do most of a shard's work, and failovers can concentrate them on a few hosts.
@@ -101,7 +101,7 @@ fn count(names: impl Iterator<Item = String>) -> BTreeMap<String, usize> {
 #[cfg(test)]
 mod tests {
     use super::{super::texts, *};
-    use crate::status::fixture::{status_from_view, healthy_view};
+    use crate::status::fixture::{healthy_view, status_from_view};
 
     #[test]
     fn shard_with_missing_node_is_reported() {
@@ -129,7 +129,10 @@ mod tests {
     #[test]
     fn unbalanced_leaders_are_reported() {
         let findings = check(&on_hosts(["a", "b", "c", "a", "b", "c"]));
-        assert_eq!(texts(&findings), ["advice: leaders are unbalanced: host a leads 2 shards, host b leads 0"]);
+        assert_eq!(
+            texts(&findings),
+            ["advice: leaders are unbalanced: host a leads 2 shards, host b leads 0"]
+        );
         assert_eq!(findings[0].command.as_deref(), Some("cluster-cli failover b:7004"));
         assert_eq!(check(&on_hosts(["a", "b", "c", "b", "a", "c"])), []);
     }

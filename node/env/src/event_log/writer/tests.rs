@@ -42,7 +42,10 @@ fn events_persist_including_those_recorded_before_open() {
     let dir = tempfile::tempdir().expect("a directory");
     let first = new_writer(dir.path());
     first.record(config_event("a"));
-    assert!(fs::read_dir(dir.path()).expect("it is there").next().is_none(), "nothing is created before open");
+    assert!(
+        fs::read_dir(dir.path()).expect("it is there").next().is_none(),
+        "nothing is created before open"
+    );
     first.open();
     first.record(config_event("b"));
     assert_eq!(read(&first, 9), ["a", "b"]);

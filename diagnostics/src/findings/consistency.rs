@@ -60,7 +60,7 @@ fn check_divergence(status: &ClusterStatus) -> Vec<Finding> {
 #[cfg(test)]
 mod tests {
     use super::{super::texts, *};
-    use crate::status::fixture::{status_from_view, healthy_view};
+    use crate::status::fixture::{healthy_view, status_from_view};
 
     #[test]
     fn diverged_replicas_are_reported_once() {
