@@ -130,6 +130,10 @@ pub struct Stats {
     pub(crate) denied: [Cell<u64>; 4],
     /// Connections accepted.
     pub connections_received: Cell<u64>,
+    pub full_resyncs: Cell<u64>,
+    pub partial_resyncs: Cell<u64>,
+    /// Partial resyncs that fell back to a full one.
+    pub failed_partial_resyncs: Cell<u64>,
     /// Connections refused, for instance because of `maxclients`.
     pub connections_rejected: Cell<u64>,
     /// Bytes received from clients.
@@ -236,6 +240,9 @@ impl Stats {
         for counter in [
             &self.commands_processed,
             &self.connections_received,
+            &self.full_resyncs,
+            &self.partial_resyncs,
+            &self.failed_partial_resyncs,
             &self.connections_rejected,
             &self.bytes_in,
             &self.bytes_out,

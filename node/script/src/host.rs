@@ -134,7 +134,9 @@ impl ScriptHost for LuaHost {
             return loaded;
         }
         self.shared = None;
-        let outcome = new_interpreter(true, &self.config, self.memory_limit).load(library);
+        // The outcome refers to values inside the interpreter, which must outlive it.
+        let mut dedicated = new_interpreter(true, &self.config, limit);
+        let outcome = dedicated.load(library);
         functions::registered(&outcome.unwrap_or(Outcome::Aborted(AbortReason::Memory)), limit)
     }
 

@@ -61,7 +61,8 @@ struct Attempt<'a> {
 impl LeaderTransfer {
     fn begin(&self) -> Option<Attempt<'_>> {
         let is_free = !self.in_progress.swap(true, Ordering::Relaxed);
-        is_free.then_some(Attempt { transfer: self, is_final: false })
+        // Dropping a guard ends the transfer, so a rejected attempt must not create one.
+        is_free.then(|| Attempt { transfer: self, is_final: false })
     }
 
     fn holds(&self, led_term: Option<u64>) -> bool {
@@ -216,4 +217,18 @@ impl GroupHandle {
 
 fn refuse(reason: String) -> Result<(), GroupError> {
     Err(GroupError::Refused(reason))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn rejected_attempt_does_not_end_the_running_transfer() {
+        let transfer = LeaderTransfer::default();
+        let running = transfer.begin();
+        assert!(running.is_some());
+        assert!(transfer.begin().is_none());
+        assert!(transfer.begin().is_none());
+    }
 }

@@ -194,9 +194,7 @@ fn set(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Ou
     change.notices.iter().for_each(|notice| tracing::warn!("CONFIG SET: {notice}"));
     let is_leader = cx.gateway.shard.group().is_leader();
     let request = setting_command(&change, &cx.gateway.config.borrow());
-    let done = if is_leader { Ok(()) } else { check_follower(cx.gateway, &change) };
-    let names_tls = pairs.iter().any(|(name, _)| name.to_ascii_lowercase().starts_with(b"tls-"));
-    if let Err(error) = done.and_then(|()| apply(cx.gateway, &change, names_tls)) {
+    if !is_leader && let Err(error) = check_follower(cx.gateway, &change) {
         cx.gateway.config.borrow_mut().undo(change);
         return Err(to_command_error(error));
     }
@@ -209,12 +207,17 @@ fn set(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Ou
     let slow =
         [listener_directive.is_some(), is_entry, is_password].into_iter().filter(|is| *is).count();
     if slow > 0 && in_exec || slow > 1 {
-        roll_back(cx.gateway, change);
+        cx.gateway.config.borrow_mut().undo(change);
         return Err(if in_exec {
             node_error::NOT_IN_EXEC
         } else {
             node_error::CONFIG_NOT_COMBINABLE
         });
+    }
+    let names_tls = pairs.iter().any(|(name, _)| name.to_ascii_lowercase().starts_with(b"tls-"));
+    if let Err(error) = apply(cx.gateway, &change, names_tls) {
+        roll_back(cx.gateway, &change);
+        return Err(to_command_error(error));
     }
     if is_password {
         return Ok(set_password(cx, change));
@@ -225,7 +228,7 @@ fn set(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Ou
             let before = gateway.ports.get();
             let ports = ports_after(&change, &gateway.config.borrow(), before);
             if rebind_listeners(&gateway, ports).await.is_none() {
-                roll_back(&gateway, change);
+                roll_back(&gateway, &change);
                 // Best effort: these ports worked before.
                 let _ = rebind_listeners(&gateway, before).await;
                 let reason = if name == "bind" { BIND_FAILED } else { LISTEN_FAILED };
@@ -280,7 +283,7 @@ fn set_password(cx: &NodeCx<'_>, change: Change) -> Outcome {
             Ok(Edit { set, ..Edit::default() })
         });
         if let Err(error) = committed.await {
-            gateway.config.borrow_mut().undo(change);
+            roll_back(&gateway, &change);
             return Err(error);
         }
         commit(&gateway, &change);
@@ -363,8 +366,11 @@ fn check_follower(gateway: &Gateway, change: &Change) -> Result<(), SetError> {
 }
 
 /// Reverts a change that has already been applied.
-fn roll_back(gateway: &Gateway, change: Change) {
-    gateway.config.borrow_mut().undo(change);
+fn roll_back(gateway: &Gateway, change: &Change) {
+    gateway.config.borrow_mut().undo(change.clone());
+    if let Err(error) = apply(gateway, change, false) {
+        tracing::error!(%error, "failed to restore the configuration after a failed CONFIG SET");
+    }
     // If the previous TLS configuration cannot be restored, the current one stays in effect.
     let config = gateway.config.borrow();
     let _ = gateway.tls.configure(&config);
@@ -382,7 +388,6 @@ fn apply_bus_encryption(gateway: &Gateway, config: &Config) {
 fn apply(gateway: &Gateway, change: &Change, names_tls: bool) -> Result<(), SetError> {
     let config = gateway.config.borrow();
     if change.includes("appendfsync") {
-        // Applied first; a failure further down does not revert it.
         let applied = gateway.shard.group().set_durability(durability_of(&config));
         applied.map_err(|error| SetError::failed("appendfsync", error.to_string()))?;
     }

@@ -94,6 +94,7 @@ pub(super) async fn resync(
                     reply.simple(&format!("CONTINUE {id}"));
                     reply.raw(&rest);
                 });
+                gateway.stats.partial_resyncs.update(|count| count + 1);
                 gateway.register_replica(&session, ReplicaState::Online);
                 return Ok(());
             }
@@ -108,6 +109,9 @@ pub(super) async fn resync(
             }
             _ => break,
         }
+    }
+    if id != b"?" {
+        gateway.stats.failed_partial_resyncs.update(|count| count + 1);
     }
     full_resync(gateway, session).await
 }
@@ -148,6 +152,7 @@ pub(super) async fn full_resync(gateway: Rc<Gateway>, session: Rc<Session>) -> R
         let offset = since.saturating_sub(copied.trailing_commands.len() as u64);
         gateway.reply(&session, |reply| reply.simple(&format!("FULLRESYNC {id} {offset}")));
     }
+    gateway.stats.full_resyncs.update(|count| count + 1);
     send(&gateway, &session, &copied).await?;
     if rdb_only {
         session.close_after_reply();

@@ -17,9 +17,6 @@ pub(super) const SECTION: Section = Section {
     zeros: &[
         "total_net_repl_input_bytes",
         "total_net_repl_output_bytes",
-        "sync_full",
-        "sync_partial_ok",
-        "sync_partial_err",
         "expired_time_cap_reached_count",
         "expire_cycle_cpu_milliseconds",
         "evicted_scripts",
@@ -67,6 +64,9 @@ fn hotkeys(facts: &Facts<'_>, out: &mut String) {
 
 fields! { FIELDS:
     "total_connections_received" => |facts| facts.gateway.stats.connections_received.get(),
+    "sync_full" => |facts| facts.gateway.stats.full_resyncs.get(),
+    "sync_partial_ok" => |facts| facts.gateway.stats.partial_resyncs.get(),
+    "sync_partial_err" => |facts| facts.gateway.stats.failed_partial_resyncs.get(),
     "total_commands_processed" => |facts| facts.gateway.stats.commands_processed.get(),
     "instantaneous_ops_per_sec" => |facts| rate(facts.gateway, Counter::Commands),
     "total_net_input_bytes" => |facts| facts.gateway.stats.bytes_in.get(),
