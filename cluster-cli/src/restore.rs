@@ -248,6 +248,9 @@ pub fn check_target(status: &ClusterStatus, may_replace: bool, yes: bool) -> Cli
             "no shard owns slots {gaps}; see `cluster-cli check`"
         )));
     }
+    if let Some(finding) = quoris_diagnostics::findings::shard_time_ahead(status) {
+        return Err(Failure::refused(format!("{}. {}", finding.text, finding.explanation)));
+    }
     let most = status.reports().map(|report| report.key_count).max().unwrap_or(0);
     if most == 0 {
         return Ok(());

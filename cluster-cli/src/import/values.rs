@@ -164,6 +164,22 @@ impl Reader {
     }
 }
 
+/// Fails if another key that maps to the same target has a different value, which would be lost.
+fn check_collision<'k>(
+    ((db, key), dump): (&DbKey, &Dump),
+    mut others: impl Iterator<Item = (&'k DbKey, Value)>,
+) -> CliResult {
+    let differs = |value: &Value| matches!(value, Value::Present(it) if it.payload != dump.payload);
+    let Some(((other_db, other), _)) = others.find(|(_, value)| differs(value)) else {
+        return Ok(());
+    };
+    let (key, other) = (key.escape_ascii(), other.escape_ascii());
+    Err(Failure::unfinished(format!(
+        "{key} (database {db}) and {other} (database {other_db}) have different values but map to \
+         the same key; change --rename or --database, or exclude one of them"
+    )))
+}
+
 impl Copier<'_> {
     /// Reads each key from the followed owner of its slot. Redirects are not followed, because a change
     /// on a server that is not followed would go unnoticed.
@@ -221,6 +237,7 @@ impl Copier<'_> {
                 origins.iter().map(|it| (it, values.remove(it).unwrap_or(Value::Unknown)));
             match found.find(|(_, value)| !matches!(value, Value::Missing)) {
                 Some((origin, Value::Present(mut dump))) => {
+                    check_collision((origin, &dump), found)?;
                     let is_stream =
                         dump.payload.first().is_some_and(|it| STREAM_TYPES.contains(it));
                     self.record(origin, dump.payload.len(), is_stream);

@@ -13,6 +13,7 @@ use std::cmp::Reverse;
 use serde::Serialize;
 
 pub use self::jobs::check_jobs;
+pub use self::nodes::shard_time_ahead;
 use crate::{health::Group, status::ClusterStatus};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]

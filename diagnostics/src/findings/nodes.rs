@@ -130,6 +130,12 @@ fn clock_severity(off_us: i64) -> Severity {
     if off_us.abs() > CLOCK_DEGRADED_US { Severity::Degraded } else { Severity::Advice }
 }
 
+/// Returns a finding for a shard whose time is so far ahead that it would expire keys on arrival.
+pub fn shard_time_ahead(status: &ClusterStatus) -> Option<Finding> {
+    let check = |member: &Member| check_shard_time(member, status.report(&member.id)?);
+    status.view.members().filter_map(check).find(|found| found.severity == Severity::Degraded)
+}
+
 fn check_shard_time(member: &Member, report: &NodeReport) -> Option<Finding> {
     // Only a leader reports skew. On a follower, a slow clock would look like shard time being ahead.
     info_number::<i64>(&report.server_info, "quoris_clock_skew_ms")?;

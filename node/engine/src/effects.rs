@@ -128,6 +128,8 @@ pub struct Effects {
     pub(crate) charged_before: u64,
     /// Bytes left in the entry's budget, if it has one.
     pub(crate) budget: Option<u64>,
+    /// The shard is at a hard memory limit, and `budget` is only the minimum that every entry gets.
+    pub(crate) is_memory_exhausted: bool,
     /// The memory limit of its scripts in bytes, if the leader has set one.
     pub(crate) script_memory_limit: Option<usize>,
     /// The new shard time, if the entry set the clock back.

@@ -197,6 +197,19 @@ impl WriteCx<'_> {
         Ok(())
     }
 
+    /// Charges for `count` new objects of `bytes` each, such as consumers, that a command without
+    /// `DENYOOM` keeps. They may not use the minimum budget, or repeated requests would grow a full shard
+    /// without bound.
+    ///
+    /// # Errors
+    /// `-OOM` if they do not fit; nothing is charged then.
+    pub(crate) fn charge_retained(&mut self, count: usize, bytes: usize) -> Result {
+        if count > 0 && self.effects.is_memory_exhausted {
+            return Err(OUT_OF_MEMORY);
+        }
+        self.charge(count.saturating_mul(bytes + PENDING_BYTES))
+    }
+
     /// Checks memory that the command needs only while it runs, such as its reply.
     ///
     /// # Errors

@@ -5,6 +5,7 @@
 
 use std::cmp::Reverse;
 
+use quoris_engine::{Args, Result, error};
 use tokio::time::Instant;
 use tracing::warn;
 
@@ -76,6 +77,17 @@ impl Gateway {
         if client.close_state() == CloseState::Now {
             *output = Vec::new();
         }
+    }
+
+    /// Admits a command that keeps its arguments for as long as the client is connected, such as `WATCH`.
+    ///
+    /// # Errors
+    /// `-OOM` if the process has too little memory left.
+    pub(crate) fn admit_client_state(&self, args: &Args<'_>) -> Result {
+        // Each name is copied into several tables, and may be sent to other nodes.
+        let bytes: usize = args.from(1).map(|name| 4 * name.len() + 256).sum();
+        self.shard.note_allocation(bytes);
+        if bytes as u64 > self.shard.headroom() { Err(error::OUT_OF_MEMORY) } else { Ok(()) }
     }
 
     /// Returns the size limit for an incomplete request or a queued transaction.

@@ -109,8 +109,9 @@ impl Shard {
         }
     }
 
+    /// Returns how many more bytes this node may allocate, as last measured.
     #[inline]
-    pub(crate) fn headroom(&self) -> u64 {
+    pub fn headroom(&self) -> u64 {
         self.eviction.headroom.bytes.get().unwrap_or_else(|| self.measure_headroom())
     }
 

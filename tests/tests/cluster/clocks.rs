@@ -252,6 +252,12 @@ fn an_operator_resets_shard_time_without_reviving_expired_keys() {
     let report = cli(&["doctor", &address.to_string()]);
     assert!(format!("{report:?}").contains("CLUSTER RESETTIME"), "{report:#?}");
 
+    // A restore would lose every key with a TTL.
+    let backup = node.dir().join("backup").display().to_string();
+    cli(&["backup", &backup, &address.to_string()]).success();
+    let restore = cli(&["restore", &backup, &address.to_string(), "--replace", "--yes"]);
+    assert!(restore.stderr.contains("CLUSTER RESETTIME"), "{restore:#?}");
+
     let back_ms: i64 = query_text(address, "CLUSTER RESETTIME").parse().expect("milliseconds");
     assert!(back_ms > YEAR_MS - HOUR_MS);
     for _ in ["after the reset", "after replaying the log"] {

@@ -242,3 +242,45 @@ fn scripts_stay_within_the_memory_of_the_process() {
     );
     restart(&mut node);
 }
+
+#[test]
+fn a_library_that_outgrows_the_shared_interpreter_loads() {
+    let mut node = Node::start(&[]);
+    let library = "#!lua name=a\nlocal s = 'xxx' for i = 1, 24 do s = s .. s end \
+                   redis.register_function('f', function() return 1 end)";
+    let mut conn = RespConnection::connect(node.address()).unwrap();
+    assert_eq!(text(&conn.call(&["FUNCTION", "LOAD", library]).unwrap()), "a");
+    restart(&mut node);
+}
+
+/// Redis does not check `maxmemory` for these commands, although they keep their arguments.
+#[test]
+fn commands_without_denyoom_cannot_exhaust_the_process() {
+    for template in [
+        "XREADGROUP GROUP g # STREAMS x >",
+        "XAUTOCLAIM x g # 0 0",
+        "XCLAIM x g # 0 1-1 FORCE",
+        "SCRIPT LOAD --#",
+        "EVAL --# 0",
+        "WATCH #",
+        "SUBSCRIBE #",
+    ] {
+        let node = limited(400, &["--maxmemory", "50mb", "--appendfsync", "no"]);
+        pipeline(&node, ["XADD x 1-1 a b", "XGROUP CREATE x g 0"].map(str::to_owned));
+        let mut conn = RespConnection::connect(node.address()).unwrap();
+        for number in 0..300 {
+            let name = format!("{number}{}", "n".repeat(1 << 20));
+            let args: Vec<_> = template.split(' ').map(|arg| arg.replace('#', &name)).collect();
+            let args: Vec<&str> = args.iter().map(String::as_str).collect();
+            // Closing the connection is also a valid rejection.
+            if !conn.call(&args).is_ok_and(|reply| reply.as_error().is_none()) {
+                break;
+            }
+            if template.starts_with("EVAL") && number == 80 {
+                assert_eq!(query_text(node.address(), "SET k v"), "OK");
+                break;
+            }
+        }
+        assert_eq!(query_text(node.address(), "XLEN x"), "1", "{template}");
+    }
+}

@@ -6,6 +6,7 @@ use super::options;
 use crate::command::{Args, Command, Run};
 use crate::context::WriteCx;
 use crate::error::Result;
+use crate::growth::BUDGET_MIN;
 use crate::spec::{Flags, Group, Spec, integer};
 use crate::version::RESOURCE_LIMITS;
 
@@ -30,7 +31,9 @@ fn budget(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resul
     let limit = args.try_get(2).map(options::integer).transpose()?;
     cx.effects.script_memory_limit = limit.and_then(|bytes| usize::try_from(bytes).ok());
     let charged = cx.effects.charged_before + cx.effects.charged;
-    cx.effects.budget = Some(total.saturating_sub(charged).max(crate::growth::BUDGET_MIN));
+    let left = total.saturating_sub(charged);
+    cx.effects.budget = Some(left.max(BUDGET_MIN));
+    cx.effects.is_memory_exhausted = left < BUDGET_MIN;
     reply.ok();
     Ok(())
 }

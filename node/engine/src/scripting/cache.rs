@@ -12,6 +12,8 @@ use indexmap::IndexMap;
 
 /// Maximum number of cached `EVAL` scripts.
 const EVALUATED_MAX: usize = 500;
+/// Maximum total size of the cached `EVAL` scripts in bytes, not counting the newest one.
+const EVALUATED_BYTES_MAX: usize = 8 << 20;
 
 /// The keys are SHA-1 digests, which need no further hashing and are expensive to make collide. The
 /// map iterates in insertion order regardless of the hasher.
@@ -92,12 +94,35 @@ impl ScriptCache {
         self.uses += 1;
         self.restore(script, self.uses);
         if self.evaluated > EVALUATED_MAX {
-            let evaluated = self.scripts.values().enumerate().filter(|(_, cached)| cached.used > 0);
-            let (oldest, _) = evaluated
-                .min_by_key(|(_, cached)| cached.used)
-                .expect("the cache is over its limit");
-            self.scripts.shift_remove_index(oldest);
-            self.evaluated -= 1;
+            self.evict_oldest();
+        }
+    }
+
+    /// Evicts `EVAL` scripts until their sources fit the size limit. Call it before an insertion.
+    pub(crate) fn enforce_size_limit(&mut self) {
+        let evaluated = self.scripts.values().filter(|cached| cached.used > 0);
+        let mut bytes: usize = evaluated.map(|cached| cached.script.source.len()).sum();
+        while bytes > EVALUATED_BYTES_MAX {
+            bytes -= self.evict_oldest();
+        }
+    }
+
+    /// Evicts the least recently used `EVAL` script and returns the length of its source.
+    fn evict_oldest(&mut self) -> usize {
+        let evaluated = self.scripts.values().enumerate().filter(|(_, cached)| cached.used > 0);
+        let (oldest, cached) =
+            evaluated.min_by_key(|(_, cached)| cached.used).expect("the cache is over its limit");
+        let len = cached.script.source.len();
+        self.scripts.shift_remove_index(oldest);
+        self.evaluated -= 1;
+        len
+    }
+
+    /// Adds a script to a node's local cache, where every script can be evicted.
+    pub(crate) fn insert_local(&mut self, script: Rc<Script>) {
+        if self.touch(&script.sha).is_none() {
+            self.enforce_size_limit();
+            self.insert_evaluated(script);
         }
     }
 

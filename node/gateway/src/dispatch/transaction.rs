@@ -167,8 +167,12 @@ impl Runner<'_> {
         self.reject_in_multi(entry, &error, output)
     }
 
+    fn watches_key_with_ttl(&self) -> bool {
+        self.session.watching.borrow().as_ref().is_some_and(|watching| watching.has_ttl())
+    }
+
     /// Discards the transaction and replies with `-EXECABORT`, naming `cause`.
-    fn reject(
+    fn abort_exec(
         &mut self,
         entry: &CommandEntry,
         cause: &quoris_engine::CommandError,
@@ -210,21 +214,19 @@ impl Runner<'_> {
             self.gateway.stats.record_failed(entry.number);
             return self.abort(None, &node_error::EXEC_ABORT, output);
         }
-        let watches = self.session.watching.borrow().is_some();
+        let (watches, slot) = (self.session.watching.borrow().is_some(), transaction.slot());
         let (writes, is_denyoom) = (transaction.writes(), transaction.is_denyoom);
-        let pauses_as_write = transaction.pauses_as_write;
+        let is_paused = self.gateway.is_paused(writes, transaction.pauses_as_write);
         let conditions = match Conditions::parse(args, self.session.db.get()) {
             Ok(conditions) => conditions,
             Err(error) => {
                 drop(queued);
-                return self.reject(entry, &error, output);
+                return self.abort_exec(entry, &error, output);
             }
         };
         let decision = match self.route_transaction(transaction, watches || !conditions.is_empty())
         {
-            RouteDecision::Execute => {
-                self.route_conditions(&conditions, transaction.slot(), writes)
-            }
+            RouteDecision::Execute => self.route_conditions(&conditions, slot, writes),
             other => other,
         };
         let decision = match decision {
@@ -234,16 +236,16 @@ impl Runner<'_> {
         drop(queued);
         match decision {
             RouteDecision::Execute if is_denyoom && self.gateway.shard.is_out_of_memory() => {
-                return self.reject(entry, &error::OUT_OF_MEMORY, output);
+                return self.abort_exec(entry, &error::OUT_OF_MEMORY, output);
             }
             RouteDecision::Execute => {}
             RouteDecision::Reject(error) if error.code() == "READONLY" => {
-                return self.reject(entry, &error, output);
+                return self.abort_exec(entry, &error, output);
             }
             RouteDecision::Reject(error) => return self.abort(Some(entry), &error, output),
             RouteDecision::Wait(hold) => return StepResult::ParkAndRetry(hold),
         }
-        if self.gateway.is_paused(writes, pauses_as_write) {
+        if is_paused {
             return StepResult::ParkAndRetry(ParkReason::Paused);
         }
         if (writes || self.has_batch) && self.gateway.open_batch.borrow().is_full() {
@@ -263,20 +265,19 @@ impl Runner<'_> {
                 }
                 WatchCheck::Wait(hold) => return StepResult::ParkAndRetry(hold),
             }
-            let watching = self.session.watching.borrow();
-            ends_batch = writes && watching.as_ref().is_some_and(|watching| watching.has_ttl());
+            ends_batch = writes && self.watches_key_with_ttl();
         }
         if !conditions.is_empty() {
             match self.check_conditions(&conditions, writes, now_ms) {
                 Ok((WatchCheck::Unchanged, expire)) => ends_batch |= writes && expire,
                 Ok((WatchCheck::Changed, _)) => return self.exec_changed(entry, output),
                 Ok((WatchCheck::Wait(hold), _)) => return StepResult::ParkAndRetry(hold),
-                Err(error) => return self.reject(entry, &error, output),
+                Err(error) => return self.abort_exec(entry, &error, output),
             }
         }
         match self.admit_transaction() {
             RouteDecision::Execute => {}
-            RouteDecision::Reject(error) => return self.reject(entry, &error, output),
+            RouteDecision::Reject(error) => return self.abort_exec(entry, &error, output),
             RouteDecision::Wait(hold) => return StepResult::ParkAndRetry(hold),
         }
         let transaction = self.session.transaction.take().expect("the transaction is still queued");

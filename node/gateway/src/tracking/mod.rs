@@ -176,8 +176,15 @@ impl Gateway {
 
     /// Evicts and invalidates keys until the table fits `tracking-table-max-keys`.
     pub(crate) fn trim_tracked(&self) {
-        let keys_max = self.config.borrow().tracking_table_max_keys();
-        while keys_max > 0 && self.tracking.keys() > keys_max {
+        let mut keys_max = match self.config.borrow().tracking_table_max_keys() {
+            0 => usize::MAX,
+            keys => keys,
+        };
+        if self.shard.headroom() == 0 {
+            // Without free memory, the table shrinks instead of growing.
+            keys_max = keys_max.min(self.tracking.keys().saturating_sub(2));
+        }
+        while self.tracking.keys() > keys_max {
             let taken = self.tracking.table.borrow_mut().evict_one();
             let Some((key, clients)) = taken else { return };
             self.invalidate_key(&key, &clients, None);

@@ -84,6 +84,7 @@ fn watch(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<
     if cx.session.is_in_multi() {
         return Err(node_error::WATCH_INSIDE_MULTI);
     }
+    cx.gateway.admit_client_state(&args)?;
     args.from(1).for_each(|key| cx.gateway.watch_key(cx.session, key));
     reply.ok();
     Ok(Outcome::Done)

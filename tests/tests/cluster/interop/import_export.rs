@@ -208,6 +208,15 @@ fn a_merged_key_is_deleted_only_when_all_its_origins_are_gone() {
 }
 
 #[test]
+fn export_fails_if_two_keys_map_to_one() {
+    let (node, target) = (Node::start(&[]), Product::Redis7.start(&[]));
+    ok(node.address(), "MSET a:1 A b:1 B");
+    let arguments = ["--once", "--rename", "a:=b:"];
+    let export = BackgroundCli::start("export", node.address(), target.address(), &arguments);
+    assert_failure(export.finish(), "map to the same key");
+}
+
+#[test]
 fn export_follows_topology_changes() {
     for seed in seeds() {
         let (mut ours, old) =

@@ -19,7 +19,8 @@ pub(super) const RENAME: Command = Command {
         "1.0.0",
         "Renames a key, overwriting the destination.",
     )
-    .args(&[key("key").access(KeyAccess::TAKE), key("newkey").access(KeyAccess::OVERWRITE)]),
+    .args(&[key("key").access(KeyAccess::TAKE), key("newkey").access(KeyAccess::OVERWRITE)])
+    .growth(Growth::Unknown),
     run: Run::Write(rename),
 };
 
@@ -32,7 +33,8 @@ pub(super) const RENAMENX: Command = Command {
         "Renames a key only if the destination does not exist.",
     )
     .args(&[key("key").access(KeyAccess::TAKE), key("newkey").access(KeyAccess::CREATE)])
-    .flags(Flags::FAST),
+    .flags(Flags::FAST)
+    .growth(Growth::Unknown),
     run: Run::Write(renamenx),
 };
 
@@ -63,7 +65,7 @@ fn rename(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resul
     let (from, to) = (cx.key(&args, 1), cx.key(&args, 2));
     cx.entry(&from).ok_or(NO_SUCH_KEY)?;
     if from.bytes != to.bytes {
-        rename_key(cx, &from, &to);
+        rename_key(cx, &from, &to)?;
     }
     reply.ok();
     Ok(())
@@ -74,13 +76,15 @@ fn renamenx(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Res
     cx.entry(&from).ok_or(NO_SUCH_KEY)?;
     let free = cx.entry(&to).is_none();
     if free {
-        rename_key(cx, &from, &to);
+        rename_key(cx, &from, &to)?;
     }
     reply.integer(i64::from(free));
     Ok(())
 }
 
-fn rename_key(cx: &mut WriteCx<'_>, from: &Key<'_>, to: &Key<'_>) {
+fn rename_key(cx: &mut WriteCx<'_>, from: &Key<'_>, to: &Key<'_>) -> Result {
+    let growth = to.bytes.len().saturating_sub(from.bytes.len());
+    cx.charge_retained(usize::from(growth > 0), growth)?;
     let entry = cx.take(from).expect("the caller checked that the key exists");
     let (expiry, raw, blessed) = (expiry_of(&entry), entry.is_raw(), entry.is_blessed());
     cx.put_as_new(to, entry.into_value(), expiry);
@@ -88,6 +92,7 @@ fn rename_key(cx: &mut WriteCx<'_>, from: &Key<'_>, to: &Key<'_>) {
     cx.bless(to, blessed);
     cx.changed(from, EventClass::Generic, "rename_from");
     cx.changed(to, EventClass::Generic, "rename_to");
+    Ok(())
 }
 
 fn expiry_of(entry: &Entry) -> Expiry {

@@ -96,6 +96,9 @@ fn eval(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result 
     } else {
         let script = Rc::new(Script::new(&args[1])?);
         with_host(cx, |_, host| compile(host, &script))?;
+        if cx.version >= crate::version::RESOURCE_LIMITS {
+            cx.scripting.cache.enforce_size_limit();
+        }
         cx.scripting.cache.insert_evaluated(script.clone());
         script
     };
@@ -116,7 +119,7 @@ fn eval_ro(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     } else {
         let script = Rc::new(Script::new(&args[1])?);
         compile(cx.scripting.borrow_host()?.get(), &script)?;
-        cx.scripting.local_cache.borrow_mut().insert_evaluated(script.clone());
+        cx.scripting.local_cache.borrow_mut().insert_local(script.clone());
         script
     };
     read(cx, &script, parameters, reply)

@@ -181,6 +181,7 @@ fn load(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result 
         with_host(cx, |_, host| compile(host, &script))?;
         script
     };
+    cx.charge_retained(usize::from(!cx.scripting.cache.is_loaded(&sha)), script.source.len())?;
     cx.scripting.cache.load(script);
     reply.bulk(&sha.hex());
     Ok(())
@@ -191,7 +192,7 @@ pub(super) fn load_local(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>
     let script = Rc::new(Script::new(&args[2])?);
     compile(cx.scripting.borrow_host()?.get(), &script)?;
     reply.bulk(&script.sha.hex());
-    cx.scripting.local_cache.borrow_mut().load(script);
+    cx.scripting.local_cache.borrow_mut().insert_local(script);
     Ok(())
 }
 

@@ -7,6 +7,7 @@ use crate::command::{Args, Command, Run};
 use crate::context::WriteCx;
 use crate::effects::EventClass;
 use crate::error::Result;
+use crate::growth::Growth;
 use crate::spec::{Flags, Group, KeyAccess, Spec, key, string};
 use crate::types::{Element, Set};
 
@@ -46,7 +47,8 @@ pub(super) const SMOVE: Command = Command {
             key("destination").access(KeyAccess::INSERT),
             string("member"),
         ])
-        .flags(Flags::FAST),
+        .flags(Flags::FAST)
+        .growth(Growth::Unknown),
     run: Run::Write(smove),
 };
 
@@ -88,6 +90,8 @@ fn smove(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result
         }
     };
     if moved && source.bytes != destination.bytes {
+        let is_new = cx.entry(&destination).is_none();
+        cx.charge_retained(usize::from(is_new), destination.bytes.len())?;
         let limits = limits(cx);
         cx.get_mut::<Set>(&source)?.expect("the source contains the member").remove(member);
         cx.changed(&source, EventClass::Set, "srem");

@@ -11,6 +11,7 @@ use crate::command::{Args, Command, Run};
 use crate::commands::options;
 use crate::context::WriteCx;
 use crate::error::{CommandError, Result, SYNTAX};
+use crate::growth::Growth;
 use crate::spec::{Flags, Group as CommandGroup, KeyAccess, Spec, integer, key, string, token};
 use crate::types::Stream;
 use crate::types::stream::{Group, StreamId};
@@ -34,7 +35,8 @@ pub(super) const XAUTOCLAIM: Command = Command {
     ])
     .tips(&["nondeterministic_output"])
     .complexity("O(1) if COUNT is small.")
-    .flags(Flags::FAST),
+    .flags(Flags::FAST)
+    .growth(Growth::Unknown),
     run: Run::Write(xautoclaim),
 };
 

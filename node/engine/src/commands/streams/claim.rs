@@ -207,6 +207,8 @@ pub(super) fn touch_consumer(
     group: &[u8],
     consumer: &[u8],
 ) -> Result {
+    let known = cx.get::<Stream>(key)?.and_then(|stream| stream.group(group)?.consumer(consumer));
+    cx.charge_retained(usize::from(known.is_none()), consumer.len())?;
     let now_ms = cx.stamp_ms() as i64;
     let group = cx.get_mut::<Stream>(key)?.and_then(|stream| stream.group_mut(group));
     let group = group.expect("the group exists");

@@ -173,9 +173,11 @@ impl Reader<'_> {
     /// stream that is listed twice may return all of its pending entries again.
     fn charge(&self, cx: &mut WriteCx<'_>, sources: &[(Key<'_>, ReadFrom)]) -> Result {
         let (mut meter, mut created, mut seen) = (Meter::new(cx.budget()), 0, BTreeSet::new());
+        let mut new_consumers = 0;
         for (key, from) in sources {
             let stream = cx.get::<Stream>(key)?.expect("the stream exists");
             let group = stream.group(self.group).expect("the group exists");
+            new_consumers += usize::from(group.consumer(self.consumer).is_none());
             let is_repeated = sources.len() > 1 && !seen.insert(key.bytes);
             if is_repeated {
                 let pending = group.pending().keys().take(self.count);
@@ -194,6 +196,7 @@ impl Reader<'_> {
             }
             meter.total()?;
         }
+        cx.charge_retained(new_consumers, self.consumer.len())?;
         cx.charge(created * PENDING_BYTES)
     }
 

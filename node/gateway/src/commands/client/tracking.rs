@@ -181,6 +181,7 @@ fn tracking(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resu
     let raw = RawOptions::parse(args.from(3), |id| sessions.get(id).is_some())?;
     match args[2].to_ascii_lowercase().as_slice() {
         b"on" => {
+            cx.gateway.admit_client_state(&args)?;
             let options = raw.check(cx.session.tracking.borrow().as_deref())?;
             cx.gateway.start_tracking(cx.session, options);
         }

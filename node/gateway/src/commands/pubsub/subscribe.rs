@@ -78,6 +78,7 @@ fn subscribe(
     if kind == Kind::Shard && cx.session.in_exec.get() {
         return Err(node_error::SSUBSCRIBE_DENIED);
     }
+    cx.gateway.admit_client_state(&args)?;
     let names: Vec<Rc<[u8]>> = args.from(1).map(Rc::from).collect();
     let hub = &cx.gateway.pubsub;
     // Inside `EXEC` the command cannot wait for other nodes to acknowledge the subscription.
