@@ -1,6 +1,6 @@
 # Alert rules for Prometheus, for any number of clusters: `rule_files: [alerts.yaml]`.
 #
-# Made from the declarations of the metrics. To change a rule, edit
+# Generated from the metric definitions. To change a rule, edit
 # node/gateway/tests/monitoring/alerts.rs and run
 #
 #   UPDATE_GOLDENFILES=1 cargo test -p quoris-gateway --test monitoring
@@ -8,22 +8,22 @@
 groups:
   - name: quoris
     rules:
-      - alert: QuorisProcessSilent
+      - alert: QuorisProcessDown
         expr: 'up == 0 and on (job, instance) last_over_time(quoris_voters[1d])'
         for: 1m
         labels:
           severity: critical
         annotations:
-          summary: '{{ $labels.instance }} does not answer at its admin-port'
-          description: 'The process or its machine is gone, or Prometheus cannot reach it. The shards go on as long as most of their nodes run.'
-      - alert: QuorisNodeSilent
+          summary: '{{ $labels.instance }} is not responding on its admin-port'
+          description: 'The process or its machine is down, or Prometheus cannot reach it. Shards stay available as long as they have a quorum.'
+      - alert: QuorisNodeDown
         expr: 'max by (job, follower) (quoris_follower_up) == 0'
         for: 1m
         labels:
           severity: critical
         annotations:
-          summary: 'Node {{ $labels.follower }} does not answer the leader of its shard'
-          description: 'Start it again, or put an empty node in its place: cluster-cli doctor names the command. Until then its shard has less redundancy than meant.'
+          summary: 'Node {{ $labels.follower }} is not responding to the leader of its shard'
+          description: 'Restart the node or replace it; cluster-cli doctor prints the command. Until then its shard has reduced redundancy.'
       - alert: QuorisShardWithoutLeader
         expr: 'max by (job, shard) (quoris_has_leader * on (job, instance, port) group_left (shard) redis_instance_info) == 0'
         for: 15s
@@ -31,7 +31,7 @@ groups:
           severity: critical
         annotations:
           summary: 'Shard {{ $labels.shard }} has no leader'
-          description: 'Fewer than half of its nodes can reach each other, so it serves nothing. Start the others, or mend the network between them.'
+          description: 'The shard has lost its quorum and is unavailable. Start the stopped nodes, or fix the network partition.'
       - alert: QuorisSlotsNotServed
         expr: 'min by (job) (redis_cluster_slots_fail and on (job, instance, port) quoris_voters) > 0'
         for: 15s
@@ -39,22 +39,22 @@ groups:
           severity: critical
         annotations:
           summary: '{{ $value }} slots of {{ $labels.job }} are not served'
-          description: 'A shard has lost its leader and has no other, or all of its nodes are gone. cluster-cli check names it.'
-      - alert: QuorisFollowerLags
+          description: 'A shard has no leader, or all of its nodes are down. cluster-cli check identifies the shard.'
+      - alert: QuorisReplicationLag
         expr: 'quoris_follower_lag > ignoring (follower) group_left () (1000 + 30 * clamp_min(deriv(quoris_last_index[2m]), 0)) and quoris_follower_up == 1'
         for: 5m
         labels:
           severity: warning
         annotations:
           summary: 'Follower {{ $labels.follower }} is {{ $value | humanize }} entries behind'
-          description: 'It lacks what its leader has written in the last half minute and more, so it could not take over at once. Its disk, its processor or the network is too slow, or it is being filled.'
-      - alert: QuorisLeadersChange
+          description: 'The follower lags by more than 30 seconds of writes and could not take over promptly. Its disk, CPU or network is too slow, or it is still catching up.'
+      - alert: QuorisFrequentLeaderChanges
         expr: 'changes(quoris_term[1h]) > 3 and quoris_leads == 1'
         labels:
           severity: warning
         annotations:
           summary: 'The shard led by {{ $labels.instance }}, port {{ $labels.port }}, has changed leaders {{ $value }} times in an hour'
-          description: 'Nodes crash, or do not hear each other in time. cluster-cli log events shows when and why.'
+          description: 'Nodes are crashing or missing heartbeats. cluster-cli log events shows when and why.'
       - alert: QuorisMemoryAlmostFull
         expr: 'redis_memory_used_bytes / (redis_memory_max_bytes > 0) > 0.9 and on (job, instance, port) redis_instance_info{maxmemory_policy="noeviction", shard!=""}'
         for: 5m
@@ -62,14 +62,14 @@ groups:
           severity: warning
         annotations:
           summary: '{{ $labels.instance }}, port {{ $labels.port }}, uses {{ $value | humanizePercentage }} of its maxmemory'
-          description: 'At the limit, writes are refused with -OOM. Raise maxmemory, add a shard, or set a maxmemory-policy that removes keys.'
-      - alert: QuorisWritesRefused
+          description: 'At the limit, writes are rejected with -OOM. Raise maxmemory, add a shard, or set a maxmemory-policy that evicts keys.'
+      - alert: QuorisOutOfMemory
         expr: 'increase(redis_errors_total{err="OOM"}[5m]) > 0 and on (job, instance, port) quoris_voters'
         labels:
           severity: critical
         annotations:
-          summary: '{{ $labels.instance }}, port {{ $labels.port }}, refuses writes for want of memory'
-          description: 'It has reached its maxmemory and may not remove keys. Raise the limit, add a shard, or set a maxmemory-policy.'
+          summary: '{{ $labels.instance }}, port {{ $labels.port }}, is out of memory and rejects writes'
+          description: 'The node has reached maxmemory and cannot evict keys. Raise the limit, add a shard, or set a maxmemory-policy.'
       - alert: QuorisDiskAlmostFull
         expr: 'quoris_disk_free_bytes / quoris_disk_total_bytes < 0.1'
         for: 5m
@@ -77,66 +77,66 @@ groups:
           severity: critical
         annotations:
           summary: 'The disk of {{ $labels.instance }}, port {{ $labels.port }}, has {{ $value | humanizePercentage }} left'
-          description: 'A node whose disk is full acknowledges nothing and gives up its leadership. Make room, or enlarge the disk.'
-      - alert: QuorisDiskFills
+          description: 'A node with a full disk acknowledges no writes and steps down as leader. Free space or enlarge the disk.'
+      - alert: QuorisDiskFillingUp
         expr: 'predict_linear(quoris_disk_free_bytes[6h], 86400) < 0 and quoris_disk_free_bytes / quoris_disk_total_bytes < 0.5'
         for: 1h
         labels:
           severity: warning
         annotations:
           summary: 'The disk of {{ $labels.instance }}, port {{ $labels.port }}, will be full within a day'
-          description: 'It goes on filling as in the last six hours. Look for what grows: data, an archive, or something else on the same disk.'
-      - alert: QuorisLogNotWritten
+          description: 'The estimate is based on the last six hours. Check whether the data, an archive or other files on the disk are growing.'
+      - alert: QuorisLogWriteFailure
         expr: 'redis_aof_last_write_status == 0 and on (job, instance, port) quoris_voters'
         labels:
           severity: critical
         annotations:
           summary: '{{ $labels.instance }}, port {{ $labels.port }}, cannot write its log'
-          description: 'It has stepped down and acknowledges nothing. Its log says what the disk answered.'
-      - alert: QuorisSnapshotsFail
+          description: 'The node has stepped down and acknowledges no writes. Its server log has the I/O error.'
+      - alert: QuorisSnapshotFailure
         expr: 'redis_rdb_last_bgsave_status == 0 and on (job, instance, port) quoris_voters'
         for: 10m
         labels:
           severity: warning
         annotations:
           summary: '{{ $labels.instance }}, port {{ $labels.port }}, cannot write snapshots'
-          description: 'Its log grows meanwhile, and the next start takes longer. Mostly the disk is full.'
-      - alert: QuorisArchiveFails
+          description: 'The log cannot be compacted, so it grows and the next start takes longer. The usual cause is a full disk.'
+      - alert: QuorisArchiveFailure
         expr: 'quoris_archive_status == 0'
         for: 10m
         labels:
           severity: warning
         annotations:
           summary: '{{ $labels.instance }}, port {{ $labels.port }}, cannot write to archive-dir'
-          description: 'Without the archive there is no way back to a moment after the last backup. Once archive-backlog-size is reached, it has a gap.'
-      - alert: QuorisReplicasDiffer
+          description: 'Point-in-time recovery past the last backup needs the archive. Once archive-backlog-size is reached, the archive will have a gap.'
+      - alert: QuorisReplicaDivergence
         expr: 'quoris_nodes_wrong + quoris_nodes_at_odds > 0 and quoris_leads == 1'
         labels:
           severity: critical
         annotations:
-          summary: '{{ $value }} replicas of the shard led by {{ $labels.instance }}, port {{ $labels.port }}, differ'
-          description: 'One that differs from the majority rebuilds itself. Look for the cause: faulty memory is the likeliest.'
-      - alert: QuorisCertificateExpires
+          summary: '{{ $value }} replicas of the shard led by {{ $labels.instance }}, port {{ $labels.port }}, have diverged'
+          description: 'A replica that differs from the quorum rebuilds itself. Investigate the cause; faulty memory is the most likely one.'
+      - alert: QuorisCertificateExpiring
         expr: 'quoris_certificate_end_timestamp_seconds - time() < 14 * 86400'
         for: 1h
         labels:
           severity: warning
         annotations:
           summary: 'The certificate of {{ $labels.instance }}, port {{ $labels.port }}, expires in {{ $value | humanizeDuration }}'
-          description: 'Put new files in the place of the old ones: the node takes them over without a restart.'
-      - alert: QuorisClientsRefused
+          description: 'Replace the certificate and key files. The node reloads them without a restart.'
+      - alert: QuorisConnectionsRejected
         expr: 'increase(redis_rejected_connections_total[5m]) > 0 and on (job, instance, port) quoris_voters'
         for: 5m
         labels:
           severity: warning
         annotations:
-          summary: '{{ $labels.instance }}, port {{ $labels.port }}, refuses connections'
-          description: 'It has as many clients as maxclients lets in. Raise it, or look for clients that open connections without end.'
+          summary: '{{ $labels.instance }}, port {{ $labels.port }}, rejects connections'
+          description: 'The node has probably reached maxclients. Raise the limit, or look for clients that leak connections.'
       - alert: QuorisNodeDrained
         expr: 'quoris_draining == 1'
         for: 1d
         labels:
           severity: warning
         annotations:
-          summary: '{{ $labels.instance }}, port {{ $labels.port }}, was told to lead nothing a day ago'
-          description: 'If the work on it is done: cluster-cli drain --undo.'
+          summary: '{{ $labels.instance }}, port {{ $labels.port }}, has been drained for a day'
+          description: 'If the maintenance is finished, run cluster-cli drain --undo.'
