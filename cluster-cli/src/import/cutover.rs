@@ -1,5 +1,5 @@
 //! The cutover: pauses writes on the source, copies the remaining changes, and compares both sides
-//! before clients are told to switch.
+//! before clients switch to the target.
 
 use std::time::Duration;
 

@@ -26,7 +26,7 @@ impl ObservedNode {
     }
 }
 
-/// What responds at an address.
+/// The observed state of the node at an address.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum NodeState {
     /// The address could not be queried, for this reason.

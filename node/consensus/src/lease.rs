@@ -5,7 +5,7 @@
 //! and states that time in its reply. The leader counts each promise from the moment it *sent* the
 //! request, less a margin for clock drift ([`Timing::lease_for`]). The lease lasts as long as the
 //! promises of a quorum do, so it never depends on the nodes having equal timeouts. A follower keeps
-//! its promise across a restart: see [`crate::quarantine`].
+//! its promise across a restart: see [`crate::election_gate`].
 //!
 //! The leader measures the lease with [`Clock::boot_time`](crate::Clock::boot_time), which includes
 //! time spent suspended. Followers use the monotonic clock, which can only lengthen a promise.

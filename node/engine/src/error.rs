@@ -109,7 +109,7 @@ errors! {
     STRING_TOO_LONG = "ERR string exceeds maximum allowed size (proto-max-bulk-len)";
     /// A negative offset where none is allowed.
     OFFSET_OUT_OF_RANGE = "ERR offset is out of range";
-    /// The same key as source and destination.
+    /// The source and destination keys are identical.
     SAME_OBJECT = "ERR source and destination objects are the same";
     /// A database number that does not exist.
     DB_OUT_OF_RANGE = "ERR DB index is out of range";

@@ -220,7 +220,7 @@ impl Gateway {
         ReadParams { db, now_ms, expiry_ms: self.expiry_ms(now_ms), seed, touches }
     }
 
-    /// The time by which a read at `now_ms` hides expired keys; see [`ReadAt::expiry_ms`].
+    /// The time by which a read at `now_ms` hides expired keys; see [`ReadParams::expiry_ms`].
     #[inline]
     pub(crate) fn expiry_ms(&self, now_ms: u64) -> u64 {
         if self.expires_by_local_clock() { now_ms } else { 0 }

@@ -38,7 +38,7 @@ const BATCH_BYTES_TARGET: usize = 64 << 10;
 /// Limit on the number of batches that skip lingering after it has failed.
 const BACKOFF_BATCHES_MAX: u32 = 64;
 
-/// What to do with the open batch.
+/// The group commit decision for the open batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Decision {
     Propose,

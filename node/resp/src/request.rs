@@ -117,7 +117,7 @@ impl ProtocolError {
     }
 }
 
-/// What [`RequestParser::next`] found at the head of the buffer.
+/// The result of parsing the head of the buffer with [`RequestParser::next`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Parsed {
     /// A multibulk request: its spans lie in the buffer that was passed in, which it occupies up to

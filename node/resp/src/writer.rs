@@ -102,7 +102,7 @@ impl<'a> Writer<'a> {
         self.out.len()
     }
 
-    /// What has been written since `mark`.
+    /// Returns the bytes written since `mark`.
     pub fn written(&self, mark: usize) -> &[u8] {
         &self.out[mark..]
     }

@@ -18,7 +18,7 @@ use crate::meter::{BYTES_PER_STEP, Meter};
 /// Bytes per step for functions that process every byte of their input.
 const PROCESSED_BYTES_PER_STEP: usize = 8;
 
-/// What a built-in is charged for, in addition to its results.
+/// The metered cost of a built-in, in addition to the cost of its results.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(i32)]
 enum CostModel {

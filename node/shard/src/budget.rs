@@ -10,7 +10,7 @@
 //! let expired = shard.step(&SEARCH, |work| engine.find_expired(now_ms, limit, &mut cursor, work));
 //! ```
 //!
-//! The closure receives a [`Work`] quota and charges its keys, elements and bytes to it. It starts
+//! The closure receives a [`WorkBudget`] and charges its keys, elements and bytes to it. It starts
 //! nothing new once the quota is used up. The duration of a step depends on the machine and is
 //! reported to the operator: `LATENCY` records it under the task's name if it reaches
 //! `latency-monitor-threshold`, and `INFO stats` shows the maximum. The amount of work depends only
@@ -33,7 +33,7 @@ use crate::Shard;
 pub struct BackgroundTask {
     /// The `LATENCY` event name. Redis's name is used where one exists.
     name: &'static str,
-    /// Units of [`Work`] per step. About 10,000 take a millisecond.
+    /// Units of [`WorkBudget`] per step. About 10,000 take a millisecond.
     quota: usize,
 }
 

@@ -9,7 +9,7 @@
 //!    it keeps serving. Digests and snapshots use the same traversal and exclude each other: a
 //!    replica that is writing a snapshot skips the round, and a due snapshot waits for the digest.
 //! 3. The replicas exchange digests in their pings, and each compares them
-//!    ([`Comparison`](quoris_cluster::Comparison)).
+//!    ([`DigestComparison`]).
 //! 4. A replica that differs from the majority has diverged, even if it is the leader. It stops
 //!    serving, transfers leadership and takes no snapshots. It fetches a snapshot from a correct
 //!    replica and restarts from that snapshot and its own log. It keeps its vote and log, so no

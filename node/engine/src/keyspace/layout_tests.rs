@@ -6,7 +6,7 @@ use super::*;
 use crate::rng::Rng;
 use crate::types::End;
 
-/// What an entry should hold.
+/// The expected contents of an entry.
 #[derive(Clone, Debug, PartialEq)]
 struct Model {
     key: Vec<u8>,

@@ -58,7 +58,7 @@ use crate::types::Removed;
 /// Once an entry has this much garbage, further flushed databases are dropped at once.
 const GARBAGE_MAX: usize = 16;
 
-/// What happens to a key's TTL when its value is replaced.
+/// The TTL update to apply when a key's value is replaced.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Expiry {
     Clear,

@@ -56,7 +56,7 @@ pub(crate) enum Record<'a> {
     Database(u16),
     /// A hint of the database's key count and of how many keys have a TTL.
     Sizes { keys: u64, expiring: u64 },
-    /// The same hint for one slot.
+    /// A hint of one slot's key count and of how many of its keys have a TTL.
     SlotSizes { slot: u64, keys: u64, expiring: u64 },
     /// An entry. [`load_value`](super::load_value) reads its value, which is next.
     Entry { head: EntryMetadata, kind: u8, key: Cow<'a, [u8]> },

@@ -64,7 +64,7 @@ pub struct Script {
     pub kind: ScriptKind,
 }
 
-/// What running a [`Script`] means.
+/// The execution mode of a [`Script`].
 #[derive(Debug, PartialEq, Eq)]
 pub enum ScriptKind {
     /// Runs the whole source as an `EVAL` script.
@@ -213,8 +213,8 @@ pub struct RegisteredFunction {
 
 /// The engine services available to a running script.
 pub trait ScriptContext {
-    /// Runs a command and appends its reply, an error among others, in the given protocol. A reply of
-    /// more than `limit` bytes is replaced by an error.
+    /// Runs a command and appends its reply, which may be an error, in the given protocol. A reply
+    /// of more than `limit` bytes is replaced by an error.
     fn call(&mut self, args: Args<'_>, protocol: Protocol, limit: usize, reply: &mut Vec<u8>);
 
     /// Whether the script may write, and so runs on every replica.

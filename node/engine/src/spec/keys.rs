@@ -6,7 +6,7 @@ use alloc::vec::Vec;
 
 use super::argument::{Arg, ArgKind};
 
-/// What a command does with a key, as `COMMAND GETKEYSANDFLAGS` reports it.
+/// A command's access flags for a key, as `COMMAND GETKEYSANDFLAGS` reports them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct KeyAccess(u16);
 
@@ -167,7 +167,7 @@ pub enum FindKeys {
 pub struct KeySpec {
     pub begin: BeginSearch,
     pub find: FindKeys,
-    /// What the command does with these keys.
+    /// The access flags for these keys.
     pub access: KeyAccess,
 }
 

@@ -10,7 +10,7 @@ use quoris_engine::CommandTable;
 #[derive(Default)]
 pub(crate) struct Renamed(Vec<(&'static str, String)>);
 
-/// What a command name sent by a client refers to.
+/// The result of resolving a client's command name against the renamed commands.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ResolvedName {
     Unchanged,

@@ -16,7 +16,7 @@ use super::text::{self, Decimal, Magnitude};
 /// The unit of the smallest subnormal, and the end of the range, as powers of two.
 const UNIT_MIN: i64 = -16445;
 const RANGE_END: i64 = 16384;
-/// What Redis's buffer for a number holds, in bytes.
+/// Maximum length of a number's text in bytes, set by the size of Redis's buffer.
 const TEXT_BYTES_MAX: usize = 5 * 1024 - 1;
 const DECIMALS: u128 = 100_000_000_000_000_000;
 

@@ -282,7 +282,7 @@ impl RecoveredLog {
     }
 }
 
-/// What the headers say about a segment before it is read.
+/// The expected properties of a segment, derived from the headers before it is read.
 #[derive(Clone, Copy, Debug)]
 struct Expected {
     /// Its length according to its successor, if it has one.

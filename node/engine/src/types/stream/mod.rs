@@ -133,7 +133,7 @@ impl Stream {
 
     /// Estimates the heap memory used, in bytes.
     pub fn memory_bytes(&self) -> usize {
-        // The nodes of a B-tree are two thirds full as a rule.
+        // The nodes of a B-tree are typically two thirds full.
         let map = self.nodes.len() * size_of::<(StreamId, Node)>() * 3 / 2;
         let producers = self.producers.as_ref().map_or(0, |all| all.memory_bytes());
         self.node_bytes + map + self.groups.memory_bytes() + producers
@@ -233,7 +233,7 @@ impl Stream {
         self.nodes.insert(id, node);
     }
 
-    /// The nodes, with the ids of their masters.
+    /// Iterates over the nodes with their master IDs.
     pub(crate) fn nodes(&self) -> impl ExactSizeIterator<Item = (StreamId, &Node)> {
         self.nodes.iter().map(|(&master, node)| (master, node))
     }
