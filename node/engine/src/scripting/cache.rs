@@ -118,7 +118,13 @@ impl ScriptCache {
         len
     }
 
-    /// Adds a script to a node's local cache, where every script can be evicted.
+    /// `SCRIPT LOAD` into a node's local cache. Beyond the size limit, the script can be evicted.
+    pub(crate) fn load_local(&mut self, script: Rc<Script>) {
+        let bytes: usize = self.iter().map(|cached| cached.script.source.len()).sum();
+        if bytes > EVALUATED_BYTES_MAX { self.insert_local(script) } else { self.load(script) }
+    }
+
+    /// Adds an evictable script to a node's local cache.
     pub(crate) fn insert_local(&mut self, script: Rc<Script>) {
         if self.touch(&script.sha).is_none() {
             self.enforce_size_limit();

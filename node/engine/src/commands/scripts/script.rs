@@ -192,7 +192,7 @@ pub(super) fn load_local(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>
     let script = Rc::new(Script::new(&args[2])?);
     compile(cx.scripting.borrow_host()?.get(), &script)?;
     reply.bulk(&script.sha.hex());
-    cx.scripting.local_cache.borrow_mut().insert_local(script);
+    cx.scripting.local_cache.borrow_mut().load_local(script);
     Ok(())
 }
 
