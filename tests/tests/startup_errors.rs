@@ -261,7 +261,10 @@ fn corrupt_redis_aof_is_left_untouched() {
             [Some(manifest), Some(cut), Some(set)],
             &["appendonlydir/1: ", "byte 0: the file ends in"],
         ),
-        ([Some(manifest), Some(set), Some(b"\0")], &["appendonlydir/2: ", "byte 0: no command"]),
+        (
+            [Some(manifest), Some(set), Some(b"\0")],
+            &["appendonlydir/2: ", "byte 0: expected a command"],
+        ),
     ];
     for (contents, mentions) in table {
         let node = Node::prepare(&[], &[]);

@@ -204,7 +204,7 @@ fn doctor_names_the_nodes_that_restore_the_topology_quorum() {
     assert!(!doctor.stdout.contains("replace-node"), "{doctor:#?}");
     let report: Value = serde_json::from_str(&doctor.stdout).expect("JSON");
     let mut findings = report["findings"].as_array().expect("a list").iter().map(Value::to_string);
-    let advice = findings.find(|it| it.contains("the topology group has lost its majority"));
+    let advice = findings.find(|it| it.contains("the topology group has lost its quorum"));
     let advice = advice.unwrap_or_else(|| panic!("{doctor:#?}"));
     wait_for_readiness(admins[survivor], "/readyz", 503);
     wait_for_readiness(admins[survivor], "/readyz?exclude=topology", 200);

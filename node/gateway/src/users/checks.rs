@@ -134,6 +134,10 @@ impl Gateway {
         context: Context,
         (object, user): (Vec<u8>, Vec<u8>),
     ) {
+        // The log keeps its records, and a denied client chooses these names.
+        const NAME_BYTES_MAX: usize = 1024;
+        let [object, user] =
+            [object, user].map(|name| name[..name.len().min(NAME_BYTES_MAX)].to_vec());
         let denied = &self.stats.denied[reason as usize];
         denied.set(denied.get() + 1);
         let (limit, now_ms) = (self.config.borrow().acllog_max_len(), self.clock.unix_ms());
