@@ -106,10 +106,11 @@ def retry(action):
     while True:
         try:
             return action()
-        except redis.RedisError as error:
+        # RedisClusterException, raised while all nodes are down, is not a RedisError.
+        except (redis.RedisError, redis.exceptions.RedisClusterException) as error:
             if time.monotonic() > deadline:
                 raise
-            print(f"again after {error!r}", file=sys.stderr)
+            print(f"retrying after {error!r}", file=sys.stderr)
             time.sleep(0.02)
 
 
