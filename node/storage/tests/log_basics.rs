@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use quoris_storage::{
-    Disk, Log, LogError, LogItem, LogOptions, LogTail, MemoryDisk, RealDisk, Record, RecordKind,
-    Stamp,
+    Disk, Log, LogError, LogItem, LogOptions, LogTail, MemoryDisk, OpenMode, RealDisk, Record,
+    RecordKind, Stamp,
 };
 
 /// Small enough that a handful of records fills a segment and the cache.
@@ -194,6 +194,36 @@ fn purged_segments_are_recycled_up_to_the_limit_but_not_after_restart() {
         assert_eq!(log.read(0, 100, usize::MAX).unwrap(), records(28..39, 1));
         assert_eq!(count(&disk, dir, ".spare"), 0);
     });
+}
+
+#[test]
+fn stale_bytes_in_recycled_segment_are_not_a_torn_record() {
+    for is_damaged in [false, true] {
+        on_both_disks(|disk, dir| {
+            let mut log = open(&disk, dir);
+            records(0..30, 1).into_iter().for_each(|record| append(&mut log, &[record]));
+            log.purge_to(27, 1).unwrap();
+            log.take_obsolete().remove().unwrap();
+            // Stop at the first record in a recycled file, which stale records follow.
+            let (spares, mut next) = (count(&disk, dir, ".spare"), 30);
+            while count(&disk, dir, ".spare") == spares {
+                append(&mut log, &[record(next, 1)]);
+                next += 1;
+            }
+            drop(log);
+            if is_damaged {
+                let segments =
+                    disk.list(dir).unwrap().into_iter().filter(|it| it.ends_with(".aof"));
+                let file =
+                    disk.open(&dir.join(segments.max().unwrap()), OpenMode::ReadWrite).unwrap();
+                let mut bytes = vec![0; file.len().unwrap() as usize];
+                file.read_exact_at(&mut bytes, 0).unwrap();
+                let payload = bytes.windows(3).position(|window| window == b"SET").unwrap();
+                file.write_all_at(b"GET", payload as u64).unwrap();
+            }
+            assert_eq!(open(&disk, dir).was_torn(), is_damaged);
+        });
+    }
 }
 
 #[test]

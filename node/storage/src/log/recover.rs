@@ -37,7 +37,7 @@ pub(super) struct RecoveredLog {
     pub next_sequence: u64,
     /// Whether the log contains a truncation that may not be durable.
     pub truncated: bool,
-    /// The newest segment ended with bytes that were not a complete record.
+    /// The newest segment ended with an incomplete record.
     pub was_torn: bool,
     /// Offset up to which the newest segment was synced when its last record was written.
     synced: u64,
@@ -276,7 +276,9 @@ impl RecoveredLog {
         }
         let (len, recycled) =
             if lost { (reached, false) } else { (whole.unwrap_or(reached), expected.recycled) };
-        self.was_torn = damage.is_some() && recorded_len.is_none();
+        self.was_torn = damage.is_some()
+            && recorded_len.is_none()
+            && (!recycled || starts_record(segment, reached, next_index)?);
         cut(segment, len, recycled)?;
         Ok(truncated || lost)
     }
@@ -291,6 +293,18 @@ struct Expected {
     relaxed: bool,
     /// The file is recycled, so stale bytes may follow its records.
     recycled: bool,
+}
+
+/// Whether the bytes at `offset` are the head of the record with this index. Stale records in a
+/// recycled file have lower indexes.
+fn starts_record(segment: &Segment, offset: u64, index: u64) -> Result<bool, LogError> {
+    let mut bytes = [0; record::OVERHEAD_BYTES];
+    if segment.len - offset < bytes.len() as u64 {
+        return Ok(false);
+    }
+    let read = segment.file.file.read_exact_at(&mut bytes, offset);
+    read.map_err(LogError::io("read the segment", segment.path()))?;
+    Ok(record::decode(&bytes[frame::HEAD_BYTES..]).is_ok_and(|(head, _)| head.index == index))
 }
 
 fn cut(segment: &mut Segment, len: u64, recycled: bool) -> Result<(), LogError> {
