@@ -156,13 +156,13 @@ fn load_node(master: StreamId, elements: &[Element<'_>]) -> Result<Node, RdbErro
     for _ in 0..live + deleted {
         let live_before = node.live();
         let id = load_entry(master, &mut cursor, fields, &mut node)?;
-        if node.live() == live_before {
-            continue;
-        }
         if id < master || last.is_some_and(|last| id <= last) {
             return Err(BAD_NODE);
         }
-        last = Some(id);
+        // After `XSETID`, an entry can have a lower ID than a deleted one before it.
+        if node.live() > live_before {
+            last = Some(id);
+        }
     }
     if cursor.rest.is_empty() && node.live() == live as u64 { Ok(node) } else { Err(BAD_NODE) }
 }

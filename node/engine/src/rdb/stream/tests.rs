@@ -260,6 +260,21 @@ proptest! {
 }
 
 #[test]
+fn deleted_entry_below_its_predecessors_is_rejected() {
+    let mut stream = Stream::default();
+    for ms in [100, 177] {
+        push(&mut stream, StreamId::new(ms, 0), 1);
+    }
+    stream.remove(StreamId::new(177, 0));
+    let mut bytes = bytes_of(&stream);
+    assert!(load(kind::STREAM, &mut Input::new(&bytes)).is_ok());
+    // The deleted entry stores its distance from the master ID.
+    let distance = bytes.iter().position(|byte| *byte == 77).expect("the distance is stored");
+    bytes[distance] = 0;
+    assert!(load(kind::STREAM, &mut Input::new(&bytes)).is_err());
+}
+
+#[test]
 fn inconsistent_streams_are_rejected() {
     let mut stream = Stream::default();
     for ms in 1..=3 {

@@ -187,7 +187,7 @@ impl Stream {
             if reached || beyond || done {
                 break;
             }
-            from = last.next();
+            from = master.next();
         }
         trimmed
     }
