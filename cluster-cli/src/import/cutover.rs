@@ -36,17 +36,24 @@ impl CutoverResult {
     /// Formats the result and the operator's next step.
     pub fn summary(&self, source: &Address) -> String {
         let (compared, paused) = (pluralize(self.compared, "key"), self.paused.as_millis());
-        let closed = if self.rejects_writes {
-            format!(
-                "{source} now rejects writes; to undo that, run CONFIG SET \
-                 min-replicas-to-write 0"
-            )
-        } else {
-            format!("{source} could not be configured to reject writes: stop it now")
-        };
         format!(
-            "cutover complete: writes were paused for {paused} ms, {compared} compared and equal\n{closed}\npoint clients at the cluster"
+            "cutover complete: writes were paused for {paused} ms, {compared} compared and equal\n\
+             {source} now rejects writes; to undo that, run CONFIG SET min-replicas-to-write 0\n\
+             point clients at the cluster"
         )
+    }
+
+    /// # Errors
+    /// Fails if the source will accept writes again when its pause ends.
+    pub fn verify_source_closed(&self) -> CliResult {
+        if self.rejects_writes {
+            return Ok(());
+        }
+        Err(Failure::unfinished(format!(
+            "the cluster has all data, but the source could not be configured to reject writes. \
+             It stays paused for {} s: stop it or its clients now. Later writes are not copied",
+            WRITE_PAUSE.saturating_sub(self.paused).as_secs()
+        )))
     }
 }
 

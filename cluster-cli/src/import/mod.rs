@@ -40,6 +40,7 @@ use tokio::{signal::ctrl_c, task::LocalSet, time::sleep};
 
 use self::{
     copy::{CATCH_UP_TIMEOUT, Control, Copier, StopCondition},
+    cutover::CutoverResult,
     info::fetch_info,
     layout::LayoutWatcher,
 };
@@ -158,6 +159,7 @@ async fn copy(
         }
     };
     let (keys, changes, cutover) = LocalSet::new().run_until(copying).await?;
+    cutover.iter().try_for_each(CutoverResult::verify_source_closed)?;
     if is_json {
         print_line(json!({
             "keys": keys,

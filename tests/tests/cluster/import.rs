@@ -134,6 +134,19 @@ fn assert_live_import(redis: &Redis) {
 }
 
 #[test]
+fn cutover_fails_if_the_source_stays_writable() {
+    let redis = Redis::start(&[]);
+    for line in ["SET k v", "ACL SETUSER default -config|set"] {
+        query(redis.address(), line).expect("a reply");
+    }
+    let cluster = Cluster::start(1, 1, &[]);
+    let (source, target) = (redis.address().to_string(), cluster.nodes[0].address().to_string());
+    let output = cli(&["import", &source, &target, "--cut-over"]);
+    assert_eq!(output.code, Some(5), "{output:?}");
+    assert!(output.stderr.contains("stop it or its clients now"), "{output:?}");
+}
+
+#[test]
 fn import_filters_and_renames_keys() {
     let redis = Redis::start(&[]);
     let server = redis.address();
