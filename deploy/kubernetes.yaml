@@ -316,7 +316,7 @@ spec:
           readinessProbe:
             httpGet:
               # Keys are still served while the topology group has no quorum.
-              path: /readyz?exclude=topology
+              path: /readyz?exclude=topology&exclude=writes
               port: admin
             periodSeconds: 2
             timeoutSeconds: 2

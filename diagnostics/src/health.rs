@@ -77,16 +77,29 @@ pub fn local_problem(health: &NodeHealth) -> Option<String> {
     health.unavailable.clone()
 }
 
-/// Whether the node with this ID is ready: it has no [`local_problem`], has caught up and votes in its shard, and follows
-/// or is a leader with a quorum there and, if `with_topology`, in the topology group.
+/// The conditions that a readiness probe ignores, from its `exclude` parameters.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Exclusions {
+    /// The state of the topology group, which is not needed to serve keys.
+    pub topology: bool,
+    /// A leader that serves reads but rejects writes, for example at `maxmemory`.
+    pub writes: bool,
+}
+
+/// Whether the node with this ID is ready: it has no [`local_problem`], has caught up and votes in
+/// its shard, follows or is a leader with a quorum there and in the topology group, and accepts
+/// writes if it leads its shard.
 ///
 /// # Errors
 /// The first unmet condition, as in [`local_problem`].
-pub fn readiness(id: &str, health: &NodeHealth, with_topology: bool) -> Result<(), String> {
+pub fn readiness(id: &str, health: &NodeHealth, exclude: Exclusions) -> Result<(), String> {
     if let Some(problem) = local_problem(health) {
         return Err(problem);
     }
-    let topology = with_topology.then_some(("the topology group", &health.topology));
+    if let Some(reason) = health.rejects_writes.as_ref().filter(|_| !exclude.writes) {
+        return Err(reason.clone());
+    }
+    let topology = (!exclude.topology).then_some(("the topology group", &health.topology));
     for (name, group) in [("its shard", &health.shard)].into_iter().chain(topology) {
         if group.leader.is_none() {
             return Err(format!("has no contact with a leader of {name}"));
@@ -113,10 +126,12 @@ mod tests {
     fn readiness_names_the_first_unmet_condition() {
         let status = status_from_view(healthy_view());
         let id = &status.nodes[1].member.id;
-        let ready = |with_topology, change: fn(&mut NodeHealth)| {
+        let ready = |checks_all: bool, change: fn(&mut NodeHealth)| {
             let mut health = status.health(id).expect("it answered").clone();
             change(&mut health);
-            readiness(id, &health, with_topology).err().unwrap_or_default()
+            readiness(id, &health, Exclusions { topology: !checks_all, writes: !checks_all })
+                .err()
+                .unwrap_or_default()
         };
         assert_eq!(ready(true, |_| {}), "");
         assert!(ready(true, |it| it.shard.leader = None).contains("no contact"));
@@ -125,5 +140,7 @@ mod tests {
         assert!(ready(true, |it| it.shard.lag_entries = 5000).contains("5,000 entries behind"));
         assert!(ready(true, |it| it.topology.has_quorum = false).contains("topology group"));
         assert_eq!(ready(false, |it| it.topology.has_quorum = false), "");
+        assert_eq!(ready(true, |it| it.rejects_writes = Some("is full".into())), "is full");
+        assert_eq!(ready(false, |it| it.rejects_writes = Some("is full".into())), "");
     }
 }

@@ -6,7 +6,7 @@ use std::rc::Rc;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use quoris_diagnostics::health::readiness;
+use quoris_diagnostics::health::{Exclusions, readiness};
 use quoris_gateway::Gateway;
 use quoris_gateway::metrics::{Member, Sample};
 use tokio::io::{DuplexStream, duplex};
@@ -39,7 +39,7 @@ enum NodeQuery {
         answer: oneshot::Sender<bool>,
     },
     Readiness {
-        with_topology: bool,
+        exclude: Exclusions,
         answer: oneshot::Sender<Result<(), String>>,
     },
     Members {
@@ -178,9 +178,9 @@ impl NodeRegistry {
     /// Returns the [`readiness`] of every node.
     pub(crate) async fn readiness(
         &self,
-        with_topology: bool,
+        exclude: Exclusions,
     ) -> Vec<(u16, NodeStatus<Result<(), String>>)> {
-        self.query_all(|answer| NodeQuery::Readiness { with_topology, answer }).await
+        self.query_all(|answer| NodeQuery::Readiness { exclude, answer }).await
     }
 
     async fn query_all<T>(
@@ -228,9 +228,9 @@ impl Registration {
                 NodeQuery::AcceptsHost { host, user, answer } => {
                     let _ = answer.send(gateway.accepts_host(&host, &user));
                 }
-                NodeQuery::Readiness { with_topology, answer } => {
+                NodeQuery::Readiness { exclude, answer } => {
                     let id = &gateway.identity.node;
-                    let _ = answer.send(readiness(id, &gateway.health(), with_topology));
+                    let _ = answer.send(readiness(id, &gateway.health(), exclude));
                 }
                 NodeQuery::Members { answer } => {
                     let _ = answer.send(gateway.members());

@@ -20,6 +20,7 @@ use hyper::service::service_fn;
 use hyper::{Method, Request, Response, StatusCode};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use quoris_consensus::{Tcp, Transport as _};
+use quoris_diagnostics::health::Exclusions;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::timeout;
 
@@ -221,15 +222,16 @@ async fn metrics(registry: &NodeRegistry, requester: &Requester) -> HttpResponse
 fn unauthorized() -> HttpResponse {
     let text = "authentication required: use the credentials of a user who may run INFO\n";
     let mut reply = reply(StatusCode::UNAUTHORIZED, PLAIN, text);
-    let scheme = "valid header value".parse().expect("visible characters");
+    let scheme = "Basic realm=\"quoris\"".parse().expect("valid header value");
     reply.headers_mut().insert(WWW_AUTHENTICATE, scheme);
     reply
 }
 
 async fn readiness(registry: &NodeRegistry, query: Option<&str>) -> HttpResponse {
-    let with_topology = !query.unwrap_or_default().split('&').any(|it| it == "exclude=topology");
+    let has = |parameter| query.unwrap_or_default().split('&').any(|it| it == parameter);
+    let exclude = Exclusions { topology: has("exclude=topology"), writes: has("exclude=writes") };
     let (mut text, mut status) = (String::new(), StatusCode::OK);
-    for (port, node_status) in registry.readiness(with_topology).await {
+    for (port, node_status) in registry.readiness(exclude).await {
         let error = match node_status {
             NodeStatus::Responded(readiness) => readiness.err(),
             NodeStatus::NotRunning => Some("is not running".to_owned()),

@@ -104,6 +104,8 @@ impl Gateway {
             None
         } else if !shard.can_serve() {
             Some("is not ready to serve yet")
+        } else if self.upstream.is_on() {
+            Some("is read-only until REPLICAOF NO ONE")
         } else if self.is_client_paused(true) {
             Some("is paused by CLIENT PAUSE")
         } else if shard.is_out_of_memory() {

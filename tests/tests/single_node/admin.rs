@@ -5,6 +5,8 @@ use quoris_tests::http::get;
 use quoris_tests::node::Node;
 use quoris_tests::ports::free_port;
 use quoris_tests::program::python;
+use quoris_tests::subprocess::cli;
+use quoris_tests::wait;
 
 #[test]
 fn prometheus_client_parses_metrics() {
@@ -48,6 +50,27 @@ redis_up port={port} 1.0"
 }
 
 #[test]
+fn leader_that_rejects_writes_is_neither_healthy_nor_ready() {
+    let admin = free_port();
+    let node = Node::start(&["--admin-port", &admin.to_string()]);
+    let status = |path: &str| get(admin, path, "")[9..12].to_owned();
+    let check = || cli(&["check", &node.address().to_string()]).code;
+    for (cause, remedy) in [
+        ("CONFIG SET maxmemory 1", "CONFIG SET maxmemory 0"),
+        ("CLIENT PAUSE 600000 WRITE", "CLIENT UNPAUSE"),
+        ("REPLICAOF 127.0.0.1 1", "REPLICAOF NO ONE"),
+    ] {
+        query(node.address(), cause).expect("a reply");
+        assert_eq!(status("/readyz"), "503", "{cause}");
+        assert_eq!(status("/readyz?exclude=topology&exclude=writes"), "200", "{cause}");
+        assert_ne!(check(), Some(0), "{cause}");
+        query(node.address(), remedy).expect("a reply");
+        wait::until("the node is ready", || (status("/readyz") == "200").then_some(()));
+        assert_eq!(check(), Some(0), "{remedy}");
+    }
+}
+
+#[test]
 fn only_health_checks_are_unauthenticated() {
     let admin = free_port();
     let node = Node::start(&["--admin-port", &admin.to_string()]);
@@ -55,6 +78,7 @@ fn only_health_checks_are_unauthenticated() {
     query(node.address(), "CONFIG SET requirepass secret").expect("a reply");
     let status = |path: &str, header: &str| get(admin, path, header)[..12].to_owned();
     assert_eq!(status("/metrics", ""), "HTTP/1.1 401");
+    assert!(get(admin, "/metrics", "").contains("www-authenticate: Basic realm="));
     // default:wrong, and default:secret.
     assert_eq!(status("/metrics", "Authorization: Basic ZGVmYXVsdDp3cm9uZw==\r\n"), "HTTP/1.1 401");
     assert_eq!(status("/metrics", "Authorization: Basic ZGVmYXVsdDpzZWNyZXQ=\r\n"), "HTTP/1.1 200");
