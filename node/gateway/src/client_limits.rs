@@ -1,7 +1,8 @@
 //! Limits on client memory: `maxmemory-clients` and the query and output buffer limits.
 //!
 //! A client's memory usage is updated after its task runs and whenever it leaves output unread. The
-//! total is therefore always current without scanning idle clients.
+//! total is therefore always current without scanning idle clients. The limits per client do not
+//! bound that total, so the largest clients are also evicted when the process runs out of memory.
 
 use std::cmp::Reverse;
 
@@ -16,6 +17,12 @@ use crate::session::{CloseState, Session};
 /// Lower bound for `maxmemory-clients`; a smaller limit would evict every client.
 const LIMIT_MIN: u64 = 128 << 10;
 
+/// The limit on all clients together, in bytes, while the process has no headroom.
+const EXHAUSTED_LIMIT: usize = 16 << 20;
+
+/// Bytes of messages that a subscriber may have pending while the process has no headroom.
+const EXHAUSTED_MESSAGE_BYTES: usize = 16 << 10;
+
 impl Gateway {
     /// Records the client's current memory usage and evicts the largest clients if the total
     /// exceeds the limit.
@@ -25,13 +32,17 @@ impl Gateway {
         }
         let bytes =
             if session.close_state() == CloseState::Now { 0 } else { session.memory_usage() };
+        self.shard.note_allocation(bytes.saturating_sub(session.memory_bytes.get()));
         self.sessions.set_memory_usage(session, bytes);
         self.evict_clients();
     }
 
-    /// Closes the biggest clients until `maxmemory-clients` holds, unauthenticated ones first.
+    /// Closes the biggest clients, unauthenticated ones first, until their total is within
+    /// `maxmemory-clients` and the memory of the process.
     pub(crate) fn evict_clients(&self) {
-        let Some(limit) = self.client_limit() else { return };
+        let is_exhausted = self.sessions.bytes() > EXHAUSTED_LIMIT && self.shard.headroom() == 0;
+        let limits = self.client_limit().into_iter().chain(is_exhausted.then_some(EXHAUSTED_LIMIT));
+        let Some(limit) = limits.min() else { return };
         if self.sessions.bytes() <= limit || !self.sessions.can_shrink() {
             return;
         }
@@ -79,7 +90,20 @@ impl Gateway {
         }
     }
 
-    /// Admits a command that keeps its arguments for as long as the client is connected, such as `WATCH`.
+    /// Admits a message of `bytes` to a subscriber's output, or closes the subscriber and returns
+    /// `false`. One `PUBLISH` is copied to every subscriber before any output is sent.
+    pub(crate) fn admit_message(&self, subscriber: &Session, bytes: usize) -> bool {
+        self.shard.note_allocation(bytes);
+        let pending = subscriber.output_bytes() + bytes;
+        let fits = pending <= EXHAUSTED_MESSAGE_BYTES || pending as u64 <= self.shard.headroom();
+        if !fits {
+            self.evict_client(subscriber, pending);
+        }
+        fits
+    }
+
+    /// Admits a command that keeps its arguments for as long as the client is connected, such as
+    /// `WATCH`.
     ///
     /// # Errors
     /// `-OOM` if the process has too little memory left.

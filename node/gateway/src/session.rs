@@ -309,7 +309,14 @@ impl Session {
     /// Returns the memory used by the session, its buffers and its queued transaction.
     pub(crate) fn memory_usage(&self) -> usize {
         let queued = self.transaction.borrow().as_ref().map_or(0, |queued| queued.bytes());
-        size_of::<Self>() + self.input_capacity() + self.output_capacity() + queued
+        let names = [&self.name, &self.library_name, &self.library_version];
+        let names: usize = names.iter().map(|name| name.borrow().capacity()).sum();
+        let blocked = match &*self.block_state.borrow() {
+            BlockState::Blocked(waiter) => waiter.memory_usage(),
+            _ => 0,
+        };
+        let buffers = self.input_capacity() + self.output_capacity();
+        size_of::<Self>() + buffers + queued + names + blocked
     }
 
     /// Bytes allocated for the input buffer.

@@ -65,7 +65,8 @@ impl<'a> Writer<'a> {
 
     #[cold]
     fn grow(&mut self, bytes: usize) -> bool {
-        if bytes > self.remaining() {
+        // A failed allocation is slow, so it is not repeated for every further element.
+        if self.is_truncated || bytes > self.remaining() {
             self.is_truncated = true;
             return false;
         }
@@ -111,7 +112,10 @@ impl<'a> Writer<'a> {
     /// error.
     pub fn rewind(&mut self, mark: usize) {
         self.out.truncate(mark);
-        self.is_truncated = false;
+        if core::mem::take(&mut self.is_truncated) {
+            // The buffer has grown to the limit for nothing.
+            self.out.shrink_to_fit();
+        }
     }
 
     /// Appends bytes that are RESP already.

@@ -12,6 +12,7 @@
 
 use std::cell::Cell;
 
+use quoris_engine::error::OUT_OF_MEMORY;
 use quoris_engine::growth::Estimate;
 
 use crate::Shard;
@@ -21,6 +22,12 @@ use crate::frontend::MemoryLimit;
 const OVERSHOOT_MIN: u64 = 32 << 20;
 /// The limit on buffers in bytes when no headroom is left, so that clients can still read and delete.
 const BUFFER_MIN: u64 = 2 << 20;
+/// Peak memory per byte of encoded topology. Its log grows to three times the size of its snapshot,
+/// and the log store, the metadata store and a compaction each hold copies of both.
+const TOPOLOGY_AMPLIFICATION: u64 = 24;
+/// A topology of at most this many encoded bytes fits into the memory reserve of the process, so
+/// passwords can still be changed on a full node.
+const SMALL_TOPOLOGY_BYTES: usize = 256 << 10;
 
 /// The last measurement of [`crate::Frontend::available_bytes`].
 #[derive(Default)]
@@ -64,6 +71,22 @@ impl Shard {
             Admission::Wait
         } else {
             Admission::Admit
+        }
+    }
+
+    /// Admits a topology change that adds `bytes` of encoded client data, such as ACL rules or
+    /// function libraries.
+    ///
+    /// # Errors
+    /// `-OOM` if the process could not hold the resulting topology with its log.
+    pub fn admit_topology_change(&self, bytes: usize) -> quoris_engine::Result {
+        let total = self.cluster().topology().snapshot().len() + bytes;
+        self.eviction.headroom.invalidate();
+        if total <= SMALL_TOPOLOGY_BYTES || total as u64 * TOPOLOGY_AMPLIFICATION <= self.headroom()
+        {
+            Ok(())
+        } else {
+            Err(OUT_OF_MEMORY)
         }
     }
 

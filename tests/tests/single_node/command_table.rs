@@ -68,7 +68,7 @@ fn reference_tables_match_redis() {
 }
 
 /// Looks up `key` in a flat array of keys and values.
-fn get<'r>(map: &'r Reply, key: &str) -> Option<&'r Reply> {
+pub fn get<'r>(map: &'r Reply, key: &str) -> Option<&'r Reply> {
     let mut pairs = map.as_slice()?.chunks(2);
     pairs.find(|pair| word(&pair[0]) == key).map(|pair| &pair[1])
 }

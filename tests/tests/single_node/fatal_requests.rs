@@ -1,6 +1,6 @@
 //! No request crashes or exhausts a node, and whatever it has accepted is there after a restart.
 
-use quoris_resp::Reply;
+use quoris_resp::{Reply, encode_command};
 use quoris_tests::client::{RespConnection, info, query_text, text};
 use quoris_tests::cluster::Cluster;
 use quoris_tests::node::Node;
@@ -10,7 +10,7 @@ const OOM: &str = "OOM command not allowed when used memory > 'maxmemory'.";
 const MB: u64 = 1 << 20;
 
 /// A node whose address space is limited, so that a failure cannot exhaust the machine.
-fn limited(megabytes: u64, arguments: &[&str]) -> Node {
+pub fn limited(megabytes: u64, arguments: &[&str]) -> Node {
     let limit = format!("--as={}", megabytes * MB);
     Node::start_with_launcher(&["prlimit", &limit], arguments)
 }
@@ -282,5 +282,73 @@ fn commands_without_denyoom_cannot_exhaust_the_process() {
             }
         }
         assert_eq!(query_text(node.address(), "XLEN x"), "1", "{template}");
+    }
+}
+
+#[test]
+fn cluster_wide_records_cannot_exhaust_the_process() {
+    let library = "#!lua name=a\nredis.register_function('f', function() return 1 end) --@";
+    for template in [
+        &["ACL", "SETUSER", "u%", "~@"][..],
+        &["ACL", "SETUSER", "u", "reset", "~@"],
+        &["FUNCTION", "LOAD", "REPLACE", library],
+    ] {
+        let mut node = limited(400, &["--appendfsync", "no"]);
+        let mut conn = RespConnection::connect(node.address()).unwrap();
+        for number in 0..40 {
+            let name = format!("{number}{}", "n".repeat(2_000_000));
+            let fill = |arg: &&str| arg.replace('%', &number.to_string()).replace('@', &name);
+            let args: Vec<String> = template.iter().map(fill).collect();
+            conn.call(&args.iter().map(String::as_str).collect::<Vec<_>>()).unwrap();
+        }
+        restart(&mut node);
+        assert_eq!(query_text(node.address(), "SET k v"), "OK", "{template:?}");
+    }
+}
+
+/// Each client stays within its own limits; only their sum exceeds the memory of the process.
+#[test]
+fn many_clients_cannot_exhaust_the_process() {
+    let name = "n".repeat(1_500_000);
+    let encode = |args: &[&str]| {
+        let mut request = Vec::new();
+        encode_command(&mut request, args.iter().map(|arg| arg.as_bytes()));
+        request
+    };
+    for (case, request) in [
+        ("incomplete request", encode(&["ECHO", &name])[..name.len()].to_vec()),
+        ("name", encode(&["CLIENT", "SETNAME", &name])),
+        ("blocked", encode(&["BLPOP", &name, "0"])),
+        ("transaction", [encode(&["MULTI"]), encode(&["GET", &name])].concat()),
+        ("unread replies", encode(&["GET", "large"])),
+        ("subscriber", encode(&["SUBSCRIBE", "channel"])),
+    ] {
+        let node = limited(400, &["--appendfsync", "no"]);
+        query_text(node.address(), "SETRANGE large 10000000 x");
+        let connect = || RespConnection::connect(node.address()).expect(case);
+        let mut clients: Vec<_> = (0..300).map(|_| connect()).collect();
+        // An evicted client's connection is closed.
+        clients.iter_mut().for_each(|client| drop(client.send(&request)));
+        if case == "subscriber" {
+            clients.iter_mut().for_each(|client| drop(client.reply().unwrap()));
+            connect().call(&["PUBLISH", "channel", &name]).expect(case);
+        }
+        wait::until(&format!("clients are evicted or rejected: {case}"), || {
+            let count = |field| info::<u64>(node.address(), field).expect(case);
+            (count("evicted_clients") + count("total_error_replies") > 0).then_some(())
+        });
+        drop(clients);
+        wait::until("writes are accepted", || {
+            (query_text(node.address(), "SET k v") == "OK").then_some(())
+        });
+    }
+}
+
+#[test]
+fn repeated_command_names_get_an_error_instead_of_an_oversized_reply() {
+    let node = limited(400, &[]);
+    for subcommand in ["DOCS", "INFO"] {
+        let line = format!("COMMAND {subcommand}{}", " cluster".repeat(200_000));
+        assert!(query_text(node.address(), &line).contains("OOM"), "{subcommand}");
     }
 }

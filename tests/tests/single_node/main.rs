@@ -20,6 +20,7 @@ mod protocol_cases;
 mod rdb_import;
 mod replicaof;
 mod replicas;
+mod retention;
 mod script_introspection;
 mod script_safety;
 mod secrets;

@@ -10,6 +10,9 @@ use tokio::time::{Duration, Instant};
 use crate::batch::spans_of;
 use crate::registry::CommandEntry;
 
+/// Approximate size of a key's queue with one waiter, without the key's name.
+const QUEUE_ENTRY_BYTES: usize = 256;
+
 /// Why a client is unblocked without being served, which determines its reply.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum UnblockReason {
@@ -78,6 +81,11 @@ pub(crate) struct Waiter {
 }
 
 impl Waiter {
+    /// Approximate bytes held for the blocked command, including its entries in the key queues.
+    pub(crate) fn memory_usage(&self) -> usize {
+        2 * self.bytes.len() + self.original.len() + self.keys.len() * QUEUE_ENTRY_BYTES
+    }
+
     /// Creates the waiter for a command that just found nothing. Its timeout starts at `now`.
     pub(crate) fn new(
         entry: &CommandEntry,

@@ -400,7 +400,12 @@ impl<'a> Runner<'a> {
         let mut cx = NodeCx { gateway: self.gateway, session: self.session };
         self.timer.before(entry);
         let outcome = handler(&mut cx, args, &mut reply);
-        let outcome = if reply.is_truncated() { Err(error::REPLY_TOO_LARGE) } else { outcome };
+        let outcome = if reply.is_truncated() {
+            reply.rewind(reply_start);
+            Err(error::REPLY_TOO_LARGE)
+        } else {
+            outcome
+        };
         let time = self.timer.after(entry);
         self.gateway.after_command(&ExecutedCommand {
             session: self.session,

@@ -57,6 +57,7 @@ impl<'a> Message<'a> {
             Some(publisher) if publisher.id == session.id => {
                 publisher.messages.extend_from_slice(encoded)
             }
+            _ if !gateway.admit_message(session, encoded.len()) => return false,
             _ => {
                 if !session.append_raw(encoded) {
                     let mut output = gateway.take_buffer();

@@ -83,15 +83,20 @@ fn diff_record(gateway: &Gateway, version: u64, edit: &Edit) -> Option<Change> {
 }
 
 async fn propose(gateway: &Gateway, change: &Change, deadline: Instant) -> Result<ProposalResult> {
-    if change.encode().len() > CHANGE_BYTES_MAX {
+    let bytes = change.encode().len();
+    if bytes > CHANGE_BYTES_MAX {
         return Err(CommandError::text(format!(
             "ERR an ACL change must not exceed {CHANGE_BYTES_MAX} bytes"
         )));
     }
     let cluster = gateway.cluster();
-    let (mut is_in_doubt, Change::SetUsers(UserChange { version, .. })) = (false, change) else {
+    let (mut is_in_doubt, Change::SetUsers(UserChange { version, set, .. })) = (false, change)
+    else {
         unreachable!("only ACL changes are proposed here");
     };
+    if !set.is_empty() {
+        gateway.shard.admit_topology_change(bytes)?;
+    }
     let mut backoff = cluster.retry_backoff();
     loop {
         // Proposing the same change twice is harmless, because it is idempotent.

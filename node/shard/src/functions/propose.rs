@@ -70,7 +70,11 @@ pub(super) async fn propose_libraries(
 ) -> Result<bool> {
     let cluster = shard.cluster();
     let origin = cluster.formation().shard().id;
-    let libraries = sources.into_iter().map(ByteString).collect();
+    let libraries: Vec<_> = sources.into_iter().map(ByteString).collect();
+    let removes_only = cluster
+        .topology()
+        .functions()
+        .is_some_and(|current| libraries.iter().all(|library| current.libraries.contains(library)));
     let change = Change::SetFunctions(Functions { version, origin, libraries });
     let bytes = change.encode().len();
     if bytes > CHANGE_BYTES_MAX {
@@ -78,6 +82,9 @@ pub(super) async fn propose_libraries(
             "ERR the libraries of a cluster are limited to {CHANGE_BYTES_MAX} bytes in total, \
              not {bytes}"
         )));
+    }
+    if !removes_only {
+        shard.admit_topology_change(bytes)?;
     }
     let (mut is_in_doubt, mut backoff) = (false, cluster.retry_backoff());
     loop {

@@ -205,6 +205,9 @@ fn describe(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resu
             Some(named) => info::write(named, reply),
             None => reply.null_array(),
         }
+        if reply.is_truncated() {
+            break;
+        }
     }
     Ok(Outcome::Done)
 }
@@ -216,7 +219,12 @@ fn docs(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<O
         _ => args.from(2).filter_map(|name| lookup(registry, name)).collect(),
     };
     reply.map(found.len());
-    found.iter().for_each(|named| docs::write(*named, reply));
+    for command in found {
+        docs::write(command, reply);
+        if reply.is_truncated() {
+            break;
+        }
+    }
     Ok(Outcome::Done)
 }
 
