@@ -5,7 +5,7 @@
 //! - [`Writer`] appends replies to a byte vector in the protocol version that the connection chose
 //!   with `HELLO`. It encodes maps, sets, nulls and doubles for either version, so one handler
 //!   serves both.
-//! - [`Reply`] parses replies, for clients such as `cluster-cli` and the tests.
+//! - [`Reply`] parses replies, for `quoris-client` and the tests.
 //! - [`glob`] matches the patterns that requests may contain.
 //!
 //! Invariants: this crate uses no sockets, clocks or global state. No input makes a parser panic,
