@@ -1,4 +1,4 @@
-//! A small RESP client: one connection, one command at a time, with a timeout on every operation.
+//! A connection to one server: one command at a time, with a timeout on every operation.
 //!
 //! It uses RESP2 and never sends `HELLO`, so that a missing password surfaces as a plain `NOAUTH`
 //! error. Error messages include the node's own text.
@@ -8,12 +8,9 @@
 
 use std::{io, time::Duration};
 
-use quoris_resp::{Reply, ReplyError, ReplyScanner, encode_command};
-use tokio::{
-    io::{AsyncReadExt, AsyncWriteExt, split},
-    net::TcpStream,
-    time::timeout,
-};
+use quoris_client::NO_LIMIT;
+use quoris_resp::Reply;
+use tokio::{net::TcpStream, time::timeout};
 
 pub use quoris_diagnostics::reply::ReplyExt;
 
@@ -33,11 +30,12 @@ pub const DEFAULT_TIMEOUT: Duration = Duration::from_secs(3);
 /// Error codes after which a retry may succeed.
 const TRANSIENT: [&str; 4] = ["TRYAGAIN", "LOADING", "CLUSTERDOWN", "MASTERDOWN"];
 
-/// A safety limit, far above any reply that `cluster-cli` expects.
+/// A safety limit, far above any reply to a single command that `cluster-cli` expects. Pipelines
+/// and replication streams are exempt, because they carry values of any size.
 const REPLY_BYTES_MAX: usize = 64 << 20;
 
-/// The initial size of the receive buffer for pipelines.
-const READ_BYTES: usize = 64 << 10;
+/// A RESP connection without timeouts.
+pub type RespConnection = quoris_client::Connection<Box<dyn Stream>>;
 
 /// An authenticated connection to a server whose identity has been verified.
 #[derive(Debug)]
@@ -45,7 +43,7 @@ pub struct Connection {
     address: Address,
     identity: Identity,
     is_tls: bool,
-    stream: Box<dyn Stream>,
+    resp: RespConnection,
     reply_timeout: Duration,
 }
 
@@ -95,7 +93,7 @@ impl Connection {
             address: address.clone(),
             identity: Identity::default(),
             is_tls: tls::is_on_for(login.side),
-            stream,
+            resp: RespConnection::new(stream, REPLY_BYTES_MAX),
             reply_timeout: DEFAULT_TIMEOUT,
         };
         if let Some(words) = login.auth_command() {
@@ -131,9 +129,10 @@ impl Connection {
         self
     }
 
-    /// Returns the underlying stream, for protocols that are not request-reply.
-    pub fn into_stream(self) -> Box<dyn Stream> {
-        self.stream
+    /// Returns the underlying connection, for protocols that are not request-reply.
+    pub fn into_resp(mut self) -> RespConnection {
+        self.resp.buffer().set_limit(NO_LIMIT);
+        self.resp
     }
 
     /// Sends one command and waits for its reply; an error reply is a failure.
@@ -164,13 +163,9 @@ impl Connection {
         count: usize,
         reply_timeout: Duration,
     ) -> CliResult<Vec<Reply>> {
-        let (mut reader, mut writer) = split(&mut self.stream);
-        // Read while writing, because a node stops reading when its replies are not consumed.
-        let exchange = async {
-            tokio::try_join!(writer.write_all(requests), read_replies(&mut reader, count))
-        };
-        match timeout(reply_timeout, exchange).await {
-            Ok(Ok(((), replies))) => Ok(replies),
+        self.resp.buffer().set_limit(NO_LIMIT);
+        match timeout(reply_timeout, self.resp.pipeline(requests, count)).await {
+            Ok(Ok(replies)) => Ok(replies),
             Ok(Err(error)) => Err(connection_lost(&self.address, &error)),
             Err(_) => Err(timed_out(&self.address, reply_timeout)),
         }
@@ -178,13 +173,8 @@ impl Connection {
 
     /// Sends one command and returns its reply, even if that is an error reply.
     pub async fn call_raw(&mut self, command: &[&str]) -> CliResult<Reply> {
-        let mut request = Vec::new();
-        encode_command(&mut request, command.iter().map(|word| word.as_bytes()));
-        let exchange = async {
-            self.stream.write_all(&request).await?;
-            read_reply(&mut *self.stream).await
-        };
-        match timeout(self.reply_timeout, exchange).await {
+        self.resp.buffer().set_limit(REPLY_BYTES_MAX);
+        match timeout(self.reply_timeout, self.resp.query(command)).await {
             Ok(Ok(reply)) => Ok(reply),
             Ok(Err(error)) => Err(connection_lost(&self.address, &error)),
             Err(_) => Err(timed_out(&self.address, self.reply_timeout)),
@@ -250,53 +240,12 @@ fn timed_out(address: &Address, reply_timeout: Duration) -> Failure {
     ))
 }
 
-async fn read_reply(stream: &mut dyn Stream) -> io::Result<Reply> {
-    let malformed =
-        |error: ReplyError| io::Error::new(io::ErrorKind::InvalidData, error.to_string());
-    let mut scanner = ReplyScanner::default();
-    let mut received = Vec::new();
-    loop {
-        if stream.read_buf(&mut received).await? == 0 {
-            return Err(io::ErrorKind::UnexpectedEof.into());
-        }
-        if scanner.scan(&received).map_err(malformed)?.is_some() {
-            let (reply, _) = Reply::parse(&received).map_err(malformed)?.expect("it was scanned");
-            return Ok(reply);
-        }
-        if received.len() > REPLY_BYTES_MAX {
-            return Err(io::Error::new(io::ErrorKind::InvalidData, "the reply is too large"));
-        }
-    }
-}
-
-async fn read_replies(
-    stream: &mut (impl AsyncReadExt + Unpin),
-    count: usize,
-) -> io::Result<Vec<Reply>> {
-    let malformed =
-        |error: ReplyError| io::Error::new(io::ErrorKind::InvalidData, error.to_string());
-    let mut scanner = ReplyScanner::default();
-    let (mut received, mut start) = (Vec::with_capacity(READ_BYTES), 0);
-    let mut replies = Vec::with_capacity(count);
-    while replies.len() < count {
-        if let Some(length) = scanner.scan(&received[start..]).map_err(malformed)? {
-            let reply = Reply::parse(&received[start..start + length]).map_err(malformed)?;
-            replies.push(reply.expect("it was scanned").0);
-            start += length;
-            continue;
-        }
-        received.drain(..start);
-        start = 0;
-        if stream.read_buf(&mut received).await? == 0 {
-            return Err(io::ErrorKind::UnexpectedEof.into());
-        }
-    }
-    Ok(replies)
-}
-
 #[cfg(test)]
 mod tests {
-    use tokio::net::TcpListener;
+    use tokio::{
+        io::{AsyncReadExt as _, AsyncWriteExt as _},
+        net::TcpListener,
+    };
 
     use super::*;
 

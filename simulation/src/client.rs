@@ -4,8 +4,8 @@
 use std::io;
 use std::time::Duration;
 
+use quoris_client::{Connection, NO_LIMIT};
 use quoris_resp::{Reply, encode_command};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::timeout;
 use turmoil::net::TcpStream;
 
@@ -35,7 +35,7 @@ pub struct Client {
     nodes: SeedNodes,
     /// The address of the node that receives the next request.
     address: String,
-    stream: Option<TcpStream>,
+    connection: Option<Connection<TcpStream>>,
     /// If false, the client unsafely retries requests whose outcome is unknown. Used only to test
     /// the checkers.
     retries_safely: bool,
@@ -46,7 +46,7 @@ impl Client {
     pub fn new(nodes: SeedNodes, first: usize, retries_safely: bool) -> Self {
         let all = nodes.all();
         let at = all[first % all.len()].clone();
-        Client { nodes, address: at, stream: None, retries_safely }
+        Client { nodes, address: at, connection: None, retries_safely }
     }
 
     /// Sends one command, following redirects and retrying rejections.
@@ -85,7 +85,7 @@ impl Client {
     /// Runs a transaction on the connection of the preceding [`Client::watch`]. Returns the outcome
     /// of `EXEC`, which is a null reply if a watched key changed.
     pub async fn exec(&mut self, commands: &[&[&str]]) -> Outcome {
-        if self.stream.is_none() || !self.nodes.contains(&self.address) {
+        if self.connection.is_none() || !self.nodes.contains(&self.address) {
             // A new connection would not be watching the keys.
             return Outcome::Refused;
         }
@@ -116,15 +116,15 @@ impl Client {
             // The node left the cluster and may belong to another one by now.
             self.switch_node(self.next_node());
         }
-        if self.stream.is_none() {
+        if self.connection.is_none() {
             match timeout(REQUEST_TIMEOUT, TcpStream::connect(self.address.as_str())).await {
-                Ok(Ok(stream)) => self.stream = Some(stream),
+                Ok(Ok(stream)) => self.connection = Some(Connection::new(stream, NO_LIMIT)),
                 // Nothing was sent yet.
                 Ok(Err(_)) | Err(_) => return Attempt::Rejected,
             }
         }
-        let stream = self.stream.as_mut().expect("connected above");
-        if let Ok(Ok(replies)) = timeout(time_limit, exchange(stream, requests)).await {
+        let connection = self.connection.as_mut().expect("connected above");
+        if let Ok(Ok(replies)) = timeout(time_limit, exchange(connection, requests)).await {
             // Classify by the first error: EXECABORT only reports that an earlier command was
             // rejected.
             let mut errors = replies.iter().filter_map(Reply::as_error);
@@ -146,7 +146,7 @@ impl Client {
 
     fn switch_node(&mut self, address: String) {
         self.address = address;
-        self.stream = None;
+        self.connection = None;
     }
 
     fn next_node(&self) -> String {
@@ -208,30 +208,18 @@ fn classify_error(text: &str) -> Attempt {
 /// # Errors
 /// Returns an error if the connection fails or no reply arrives within the time limit.
 pub async fn query(address: &str, args: &[&str], time_limit: Duration) -> io::Result<Reply> {
-    let asked = async {
-        let mut stream = TcpStream::connect(address).await?;
-        let mut replies = exchange(&mut stream, &[args.to_vec()]).await?;
-        Ok(replies.pop().expect("a request has a reply"))
-    };
-    timeout(time_limit, asked).await?
+    let reply =
+        async { Connection::new(TcpStream::connect(address).await?, NO_LIMIT).query(args).await };
+    timeout(time_limit, reply).await?
 }
 
-async fn exchange(stream: &mut TcpStream, requests: &[Vec<&str>]) -> io::Result<Vec<Reply>> {
+async fn exchange(
+    connection: &mut Connection<TcpStream>,
+    requests: &[Vec<&str>],
+) -> io::Result<Vec<Reply>> {
     let mut sent = Vec::new();
     for args in requests {
         encode_command(&mut sent, args.iter().map(|word| word.as_bytes()));
     }
-    stream.write_all(&sent).await?;
-    let (mut received, mut replies) = (Vec::new(), Vec::new());
-    while replies.len() < requests.len() {
-        let parsed = Reply::parse(&received)
-            .map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error.to_string()))?;
-        if let Some((reply, length)) = parsed {
-            received.drain(..length);
-            replies.push(reply);
-        } else if stream.read_buf(&mut received).await? == 0 {
-            return Err(io::ErrorKind::UnexpectedEof.into());
-        }
-    }
-    Ok(replies)
+    connection.pipeline(&sent, requests.len()).await
 }

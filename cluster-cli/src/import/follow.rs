@@ -9,12 +9,9 @@ use std::{
     collections::BTreeSet, convert::Infallible, fmt::Display, io::Write, rc::Rc, time::Duration,
 };
 
-use quoris_resp::{Reply, ReplyScanner, encode_command};
+use quoris_resp::{Reply, encode_command};
 use tempfile::NamedTempFile;
-use tokio::{
-    io::{AsyncReadExt as _, AsyncWriteExt as _},
-    time::{Instant, sleep, timeout},
-};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::{
     changes::CommandTable,
@@ -23,11 +20,10 @@ use super::{
     values::{call, is_redirect},
 };
 use crate::{
-    connection::{Connection, ReplyExt as _, is_transient},
+    connection::{Connection, ReplyExt as _, RespConnection, is_transient},
     diagnostics::parse_info,
     endpoint::Endpoint,
     failure::{CliResult, Code, Failure},
-    tls::Stream,
 };
 
 /// The interval between `REPLCONF ACK`s.
@@ -38,8 +34,6 @@ const FAST_POLL_INTERVAL: Duration = Duration::from_millis(50);
 const IDLE_TIMEOUT: Duration = Duration::from_mins(1);
 /// How long to keep reconnecting to an unreachable server.
 const RECONNECT_TIMEOUT: Duration = Duration::from_mins(1);
-/// The buffer space reserved for each read.
-const READ_BYTES: usize = 256 << 10;
 /// The length of the EOF marker that ends a diskless RDB transfer.
 const EOF_MARK_BYTES: usize = 40;
 
@@ -217,11 +211,7 @@ struct PushConnection<'a> {
     endpoint: Endpoint,
     /// A second connection to the same server, for commands.
     control: Connection,
-    stream: Box<dyn Stream>,
-    scanner: ReplyScanner,
-    /// The receive buffer. Bytes before `start` are consumed.
-    bytes: Vec<u8>,
-    start: usize,
+    resp: RespConnection,
     last_activity: Instant,
 }
 
@@ -231,10 +221,7 @@ impl PushConnection<'_> {
             source,
             endpoint: server.endpoint(),
             control,
-            stream: server.into_stream(),
-            scanner: ReplyScanner::default(),
-            bytes: Vec::new(),
-            start: 0,
+            resp: server.into_resp(),
             last_activity: Instant::now(),
         }
     }
@@ -251,9 +238,7 @@ impl PushConnection<'_> {
     }
 
     async fn send(&mut self, words: &[&str]) -> CliResult {
-        let mut request = Vec::new();
-        encode_command(&mut request, words.iter().map(|word| word.as_bytes()));
-        let result = self.stream.write_all(&request).await;
+        let result = self.resp.send(words).await;
         result.map_err(|error| self.broken(error))
     }
 
@@ -263,13 +248,9 @@ impl PushConnection<'_> {
         if self.endpoint != self.source.endpoint() {
             return Err(self.broken("its shard has a new leader"));
         }
-        self.bytes.drain(..self.start);
-        self.start = 0;
-        self.bytes.reserve(READ_BYTES);
-        match timeout(time, self.stream.read_buf(&mut self.bytes)).await {
-            Ok(Ok(0)) => return Err(self.broken("the server closed the connection; see its log")),
-            Ok(Ok(_)) => self.last_activity = Instant::now(),
-            Ok(Err(error)) => return Err(self.broken(error)),
+        match timeout(time, self.resp.fill()).await {
+            Ok(Ok(())) => self.last_activity = Instant::now(),
+            Ok(Err(error)) => return Err(self.broken(format!("{error}; see its log"))),
             Err(_) if self.last_activity.elapsed() >= IDLE_TIMEOUT => {
                 return Err(self.broken("read timed out"));
             }
@@ -280,26 +261,17 @@ impl PushConnection<'_> {
 
     /// Parses the next buffered message and returns it with its length in bytes.
     fn next_message(&mut self) -> CliResult<Option<(Reply, usize)>> {
-        let rest = &self.bytes[self.start..];
-        let scanned = self.scanner.scan(rest).map_err(|error| self.broken(error))?;
-        let Some(length) = scanned else { return Ok(None) };
-        let result = Reply::parse(&rest[..length]).map_err(|error| self.broken(error))?;
-        self.start += length;
-        Ok(Some((result.expect("it was scanned").0, length)))
+        match self.resp.buffer().next_reply() {
+            Ok(message) => Ok(message.map(|(reply, bytes)| (reply, bytes.len()))),
+            Err(error) => Err(self.broken(error)),
+        }
     }
 
-    /// Reads the next non-empty line. A master sends empty lines as keepalives while it writes the
-    /// RDB file.
+    /// Reads the next line that is not a keepalive.
     async fn read_line(&mut self) -> CliResult<String> {
         loop {
-            let rest = &self.bytes[self.start..];
-            if let Some(end) = rest.iter().position(|byte| *byte == b'\n') {
-                let text = String::from_utf8_lossy(&rest[..end]).trim().to_owned();
-                self.start += end + 1;
-                if !text.is_empty() {
-                    return Ok(text);
-                }
-                continue;
+            if let Some(line) = self.resp.buffer().next_line() {
+                return Ok(line);
             }
             self.read_within(ACK_INTERVAL).await?;
         }
@@ -339,21 +311,20 @@ impl PushConnection<'_> {
         };
         source.received.set(0);
         loop {
-            let rest = &self.bytes[self.start..];
+            let buffer = self.resp.buffer();
             // Hold back bytes that may be part of the EOF marker.
             let reserved = if mark.is_some() { EOF_MARK_BYTES } else { 0 };
-            let ready = rest.len().saturating_sub(reserved).min(left);
-            file.write_all(&rest[..ready]).map_err(temp_file_error)?;
-            self.start += ready;
+            let ready = buffer.unread().len().saturating_sub(reserved).min(left);
+            file.write_all(buffer.take(ready)).map_err(temp_file_error)?;
             left -= ready;
             source.received.set(source.received.get() + ready as u64);
             source.inbox.wakeup.notify_one();
-            if mark.map_or(left == 0, |mark| self.bytes[self.start..] == *mark) {
+            if mark.map_or(left == 0, |mark| buffer.unread() == mark) {
                 break;
             }
             self.read_within(ACK_INTERVAL).await?;
         }
-        self.start += mark.map_or(0, <[u8]>::len);
+        self.resp.buffer().take(mark.map_or(0, <[u8]>::len));
         Ok(())
     }
 }

@@ -1,15 +1,14 @@
-//! A minimal RESP client with which the dashboard API runs commands on nodes.
+//! Runs the dashboard API's commands on nodes.
 
 use std::io;
 use std::time::Duration;
 
+use quoris_client::Connection;
 use quoris_consensus::{Tcp, Transport as _};
 use quoris_diagnostics::endpoint::{Endpoint, Identity};
 use quoris_diagnostics::status::parse_info;
-use quoris_resp::{Reply, ReplyScanner, encode_command};
-use tokio::io::{
-    AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, DuplexStream, split,
-};
+use quoris_resp::{Reply, encode_command};
+use tokio::io::{AsyncRead, AsyncWrite, DuplexStream};
 use tokio::time::timeout;
 
 /// A command name and its arguments.
@@ -67,7 +66,7 @@ pub(crate) async fn run_commands(
 }
 
 async fn exchange(
-    stream: impl AsyncRead + AsyncWrite,
+    stream: impl AsyncRead + AsyncWrite + Unpin,
     expected: Option<&Endpoint>,
     credentials: &Credentials,
     commands: &[Command],
@@ -77,16 +76,12 @@ async fn exchange(
         hello.extend(["AUTH", user, password]);
     }
     hello.extend(["SETNAME", CLIENT_NAME]);
-    let mut requests = Vec::new();
-    encode_command(&mut requests, hello.iter().map(|word| word.as_bytes()));
-    let (mut reader, mut writer) = split(stream);
-    writer.write_all(&requests).await?;
-    if let Reply::Error(text) = read_replies(&mut reader, 1).await?.remove(0) {
+    let mut connection = Connection::new(stream, REPLIES_BYTES_MAX);
+    if let Reply::Error(text) = connection.query(&hello).await? {
         return Err(ClientError::Rejected(text));
     }
     if let Some(expected) = expected {
-        writer.write_all(b"INFO cluster\r\nCLUSTER MYID\r\n").await?;
-        let ids = read_replies(&mut reader, 2).await?;
+        let ids = connection.pipeline(b"INFO cluster\r\nCLUSTER MYID\r\n", 2).await?;
         if let Some(error) = ids.iter().find_map(Reply::as_error) {
             return Err(ClientError::Rejected(error.to_owned()));
         }
@@ -94,46 +89,9 @@ async fn exchange(
             Identity::new(&parse_info(&ids[0]), ids[1].as_str().unwrap_or_default().to_owned());
         expected.verify(&found).map_err(|wrong| ClientError::Rejected(wrong.to_string()))?;
     }
-    requests.clear();
+    let mut requests = Vec::new();
     for command in commands {
         encode_command(&mut requests, command.iter().map(String::as_bytes));
     }
-    // A node stops reading while its replies are unread, so write and read concurrently.
-    let result =
-        tokio::try_join!(writer.write_all(&requests), read_replies(&mut reader, commands.len()));
-    Ok(result?.1)
-}
-
-async fn read_replies(
-    reader: &mut (impl AsyncRead + Unpin),
-    count: usize,
-) -> io::Result<Vec<Reply>> {
-    let malformed = |error: quoris_resp::ReplyError| {
-        io::Error::new(io::ErrorKind::InvalidData, error.to_string())
-    };
-    let (mut replies, mut received, mut total_bytes) = (Vec::new(), Vec::new(), 0);
-    let mut scanner = ReplyScanner::default();
-    while replies.len() < count {
-        if scanner.scan(&received).map_err(malformed)?.is_some() {
-            let parsed = Reply::parse(&received).map_err(malformed)?;
-            let (reply, len) = parsed.expect("the scanner found a complete reply");
-            received.drain(..len);
-            scanner = ReplyScanner::default();
-            // Push messages are not replies to any command.
-            if !matches!(reply, Reply::Push(_)) {
-                replies.push(reply);
-            }
-            continue;
-        }
-        let len = reader.read_buf(&mut received).await?;
-        total_bytes += len;
-        if len == 0 {
-            return Err(io::ErrorKind::UnexpectedEof.into());
-        }
-        if total_bytes > REPLIES_BYTES_MAX {
-            let text = "the reply is longer than 16 MB";
-            return Err(io::Error::new(io::ErrorKind::InvalidData, text));
-        }
-    }
-    Ok(replies)
+    Ok(connection.pipeline(&requests, commands.len()).await?)
 }

@@ -1,14 +1,14 @@
-//! A minimal RESP client for the target of `MIGRATE`. Cluster joins and claims use it too.
+//! The connection to the target of `MIGRATE`. Cluster joins and claims use it too.
 
 use std::io;
 use std::rc::Rc;
 use std::time::Duration;
 
 use futures::future::LocalBoxFuture;
+use quoris_client::Connection;
 use quoris_consensus::Transport;
 use quoris_engine::{CommandError, MigratingKey, Result};
-use quoris_resp::{Reply, encode_command};
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use quoris_resp::Reply;
 use tokio::time::timeout;
 
 use super::request::MigrateArgs;
@@ -40,10 +40,9 @@ pub(crate) fn dial<T: Transport>(transport: &T) -> Dial {
 
 /// An authenticated connection to another server.
 pub(crate) struct Target {
-    socket: Box<dyn Socket>,
+    connection: Connection<Box<dyn Socket>>,
     /// Timeout for each network operation.
     timeout: Duration,
-    received: Vec<u8>,
 }
 
 impl Target {
@@ -76,7 +75,8 @@ impl Target {
             io::ErrorKind::ConnectionRefused => WRITE_FAILED,
             _ => CONNECT_FAILED,
         })?;
-        let mut target = Target { socket, timeout: io_timeout, received: Vec::new() };
+        let connection = Connection::new(socket, REPLY_BYTES_MAX);
+        let mut target = Target { connection, timeout: io_timeout };
         if !login.is_empty() {
             let words = std::iter::once(&b"AUTH"[..]).chain(login.iter().map(Vec::as_slice));
             target.send(&words.collect::<Vec<_>>()).await?;
@@ -91,7 +91,7 @@ impl Target {
     /// `IOERR …`.
     pub(crate) async fn call(&mut self, words: &[&[u8]]) -> Result<Reply> {
         self.send(words).await?;
-        timeout(self.timeout, self.read_reply()).await.map_err(|_| READ_FAILED)?
+        self.read_reply().await
     }
 
     /// Sends one key with its TTL, or 0 for none. Replies are pipelined: read them with
@@ -120,7 +120,7 @@ impl Target {
     /// # Errors
     /// The outer error is `IOERR …`; the inner one wraps the server's error reply.
     pub(super) async fn read_status(&mut self) -> Result<Result> {
-        let reply = timeout(self.timeout, self.read_reply()).await.map_err(|_| READ_FAILED)??;
+        let reply = self.read_reply().await?;
         Ok(match reply.as_error() {
             None => Ok(()),
             Some(text) => {
@@ -130,23 +130,12 @@ impl Target {
     }
 
     async fn send(&mut self, words: &[&[u8]]) -> Result {
-        let mut bytes = Vec::new();
-        encode_command(&mut bytes, words.iter().copied());
-        let sent = timeout(self.timeout, self.socket.write_all(&bytes)).await;
+        let sent = timeout(self.timeout, self.connection.send(words)).await;
         sent.ok().and_then(io::Result::ok).ok_or(WRITE_FAILED)
     }
 
     async fn read_reply(&mut self) -> Result<Reply> {
-        loop {
-            if let Some((reply, len)) = Reply::parse(&self.received).map_err(|_| READ_FAILED)? {
-                self.received.drain(..len);
-                return Ok(reply);
-            }
-            let read = self.socket.read_buf(&mut self.received).await;
-            let is_eof = read.map_or(true, |len| len == 0);
-            if is_eof || self.received.len() > REPLY_BYTES_MAX {
-                return Err(READ_FAILED);
-            }
-        }
+        let received = timeout(self.timeout, self.connection.receive()).await;
+        received.ok().and_then(io::Result::ok).ok_or(READ_FAILED)
     }
 }

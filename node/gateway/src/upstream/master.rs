@@ -11,10 +11,9 @@ use std::convert::Infallible;
 use std::io;
 use std::time::Duration;
 
+use quoris_client::Connection;
 use quoris_consensus::Backoff;
-use quoris_resp::encode_command;
 use quoris_shard::ReplicationImporter;
-use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::MasterLink;
@@ -25,8 +24,8 @@ use crate::gateway::Gateway;
 const ACK_INTERVAL: Duration = Duration::from_secs(1);
 /// Bytes applied at a time: about a millisecond's worth of small keys.
 const CHUNK_BYTES: usize = 64 << 10;
-/// Limit on a reply line from the master.
-const LINE_BYTES_MAX: u64 = 1024;
+/// Limit on a reply line from the master. Redis's protected mode error exceeds 1 KiB.
+const LINE_BYTES_MAX: usize = 4 << 10;
 /// The RDB magic of releases before 7.0, which replicate relative TTLs and scripts verbatim.
 const PRE_7_0_MAGIC: &[u8; 8] = b"REDIS000";
 
@@ -112,7 +111,7 @@ async fn replicate(
 /// A connection to the master.
 struct Master<'a> {
     gateway: &'a Gateway,
-    socket: BufReader<Box<dyn Socket>>,
+    connection: Connection<Box<dyn Socket>>,
     /// `repl-timeout`
     repl_timeout: Duration,
 }
@@ -122,7 +121,8 @@ impl<'a> Master<'a> {
         let config = gateway.config.borrow().clone();
         let repl_timeout = config.repl_timeout();
         let socket = timeout(repl_timeout, (gateway.dial)(address.to_owned())).await??;
-        let mut master = Master { gateway, socket: BufReader::new(socket), repl_timeout };
+        let connection = Connection::new(socket, LINE_BYTES_MAX);
+        let mut master = Master { gateway, connection, repl_timeout };
         if let Some(password) = config.masterauth() {
             master.call(&["AUTH", config.masteruser().unwrap_or("default"), password]).await?;
         }
@@ -136,9 +136,7 @@ impl<'a> Master<'a> {
     }
 
     async fn send(&mut self, words: &[&str]) -> io::Result<()> {
-        let mut request = Vec::new();
-        encode_command(&mut request, words.iter().map(|word| word.as_bytes()));
-        timeout(self.repl_timeout, self.socket.write_all(&request)).await?
+        timeout(self.repl_timeout, self.connection.send(words)).await?
     }
 
     async fn call(&mut self, words: &[&str]) -> io::Result<String> {
@@ -150,30 +148,27 @@ impl<'a> Master<'a> {
         }
     }
 
-    /// Reads the next non-empty line. The master sends empty lines as keepalives while it writes
-    /// the RDB file.
+    /// Reads the next line that is not a keepalive. Each keepalive restarts the timeout.
     async fn read_line(&mut self) -> io::Result<String> {
-        let mut line = String::new();
-        while line.trim().is_empty() {
-            line.clear();
-            let mut bounded = (&mut self.socket).take(LINE_BYTES_MAX);
-            fail_on_eof(timeout(self.repl_timeout, bounded.read_line(&mut line)).await??)?;
+        loop {
+            if let Some(line) = self.connection.buffer().next_line() {
+                return Ok(line);
+            }
+            timeout(self.repl_timeout, self.connection.fill()).await??;
         }
-        Ok(line.trim().to_owned())
     }
 
     /// Replaces all data with the master's RDB file, which was taken at `offset`.
     async fn receive_file(&mut self, offset: u64) -> Result<ReplicationImporter, ReplicationError> {
         let head = self.read_line().await?;
-        let len = head.strip_prefix('$').and_then(|len| len.parse::<u64>().ok());
-        let len = len.ok_or_else(|| {
-            ReplicationError::Transient(format!("expected an RDB file, got {head:?}"))
-        })?;
-        let (mut file, mut magic) = ((&mut self.socket).take(len), [0; PRE_7_0_MAGIC.len()]);
-        timeout(self.repl_timeout, file.read_exact(&mut magic))
-            .await
-            .map_err(io::Error::from)??;
-        if magic == *PRE_7_0_MAGIC {
+        let len = head.strip_prefix('$').and_then(|len| len.parse::<usize>().ok());
+        let mut left =
+            len.and_then(|len| len.checked_sub(PRE_7_0_MAGIC.len())).ok_or_else(|| {
+                ReplicationError::Transient(format!("expected an RDB file, got {head:?}"))
+            })?;
+        let read = timeout(self.repl_timeout, self.connection.receive_exact(PRE_7_0_MAGIC.len()));
+        let magic = read.await.map_err(io::Error::from)??;
+        if magic == PRE_7_0_MAGIC {
             return Err(ReplicationError::Fatal(
                 "the master is older than Redis 7.0: see cluster-cli import".into(),
             ));
@@ -183,13 +178,13 @@ impl<'a> Master<'a> {
             return Err(ReplicationError::Transient("this node is still starting".into()));
         }
         self.gateway.upstream.link.set(Some(MasterLink::Syncing));
-        let (mut importer, mut chunk) =
-            (ReplicationImporter::begin(&self.gateway.shard), vec![0; CHUNK_BYTES]);
-        importer.feed(&magic).await.map_err(ReplicationError::Fatal)?;
-        while file.limit() > 0 {
-            let read = timeout(self.repl_timeout, file.read(&mut chunk)).await;
-            let count = fail_on_eof(read.map_err(io::Error::from)??)?;
-            importer.feed(&chunk[..count]).await.map_err(ReplicationError::Fatal)?;
+        let mut importer = ReplicationImporter::begin(&self.gateway.shard);
+        importer.feed(magic).await.map_err(ReplicationError::Fatal)?;
+        while left > 0 {
+            let read = self.connection.receive_up_to(left.min(CHUNK_BYTES));
+            let chunk = timeout(self.repl_timeout, read).await.map_err(io::Error::from)??;
+            left -= chunk.len();
+            importer.feed(chunk).await.map_err(ReplicationError::Fatal)?;
         }
         importer.end_file(offset).await.map_err(ReplicationError::Fatal)?;
         Ok(importer)
@@ -205,11 +200,11 @@ impl<'a> Master<'a> {
             self.send(&["REPLCONF", "ACK", &importer.applied().to_string()]).await?;
             // An incomplete transaction is parsed again from its start, so grow the read size with
             // it.
-            let mut chunk = Vec::with_capacity(CHUNK_BYTES.max(importer.waiting_bytes()));
-            if let Ok(read) = timeout(ACK_INTERVAL, self.socket.read_buf(&mut chunk)).await {
-                fail_on_eof(read?)?;
+            let read = self.connection.receive_up_to(CHUNK_BYTES.max(importer.waiting_bytes()));
+            if let Ok(chunk) = timeout(ACK_INTERVAL, read).await {
+                let chunk = chunk?;
                 check_standalone(self.gateway)?;
-                importer.feed(&chunk).await.map_err(ReplicationError::Fatal)?;
+                importer.feed(chunk).await.map_err(ReplicationError::Fatal)?;
                 last_input = Instant::now();
             }
         }
@@ -222,8 +217,4 @@ impl<'a> Master<'a> {
 fn check_standalone(gateway: &Gateway) -> Result<(), ReplicationError> {
     let not_standalone = || ReplicationError::Fatal("other nodes have joined this one".into());
     gateway.cluster().is_single_node().then_some(()).ok_or_else(not_standalone)
-}
-
-fn fail_on_eof(count: usize) -> io::Result<usize> {
-    if count == 0 { Err(io::Error::other("the master closed the connection")) } else { Ok(count) }
 }
