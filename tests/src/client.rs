@@ -1,19 +1,17 @@
 //! A blocking RESP client that gives tests access to the raw bytes.
 
-use std::io::{self, Read, Write};
+use std::io::{self, Read};
 use std::net::{Shutdown, SocketAddr, TcpStream};
 use std::time::Duration;
 
-use quoris_resp::{Reply, encode_command};
+use quoris_client::{BlockingConnection, NO_LIMIT};
+use quoris_resp::Reply;
 
 /// The timeout for connecting and for each read.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 #[derive(Debug)]
-pub struct RespConnection {
-    stream: TcpStream,
-    received: Vec<u8>,
-}
+pub struct RespConnection(BlockingConnection<TcpStream>);
 
 impl RespConnection {
     /// Connects to `address`.
@@ -24,7 +22,7 @@ impl RespConnection {
         let stream = TcpStream::connect_timeout(&address, TIMEOUT)?;
         stream.set_read_timeout(Some(TIMEOUT))?;
         stream.set_nodelay(true)?;
-        Ok(RespConnection { stream, received: Vec::new() })
+        Ok(RespConnection(BlockingConnection::new(stream, NO_LIMIT)))
     }
 
     /// Sends raw bytes.
@@ -32,7 +30,7 @@ impl RespConnection {
     /// # Errors
     /// Returns an error if the connection is closed.
     pub fn send(&mut self, bytes: &[u8]) -> io::Result<()> {
-        self.stream.write_all(bytes)
+        self.0.send_raw(bytes)
     }
 
     /// Waits for the next reply.
@@ -40,17 +38,7 @@ impl RespConnection {
     /// # Errors
     /// Returns an error on EOF, timeout or invalid RESP.
     pub fn reply(&mut self) -> io::Result<Reply> {
-        loop {
-            let parsed = Reply::parse(&self.received)
-                .map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error.to_string()))?;
-            if let Some((reply, length)) = parsed {
-                self.received.drain(..length);
-                return Ok(reply);
-            }
-            if self.receive()? == 0 {
-                return Err(io::ErrorKind::UnexpectedEof.into());
-            }
-        }
+        self.0.receive()
     }
 
     /// Returns the next reply if it has arrived, without blocking.
@@ -66,17 +54,13 @@ impl RespConnection {
     /// # Errors
     /// Returns an error on invalid RESP, or on EOF once all buffered replies are consumed.
     pub fn try_reply_raw(&mut self) -> io::Result<Option<(Reply, Vec<u8>)>> {
-        self.stream.set_nonblocking(true)?;
-        let received = self.receive();
-        self.stream.set_nonblocking(false)?;
-        let parsed = Reply::parse(&self.received)
-            .map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error.to_string()))?;
-        if let Some((reply, length)) = parsed {
-            let bytes = self.received.drain(..length).collect();
-            return Ok(Some((reply, bytes)));
+        self.0.stream().set_nonblocking(true)?;
+        let received = self.0.fill();
+        self.0.stream().set_nonblocking(false)?;
+        if let Some((reply, bytes)) = self.0.buffer().next_reply()? {
+            return Ok(Some((reply, bytes.to_vec())));
         }
         match received {
-            Ok(0) => Err(io::ErrorKind::UnexpectedEof.into()),
             Err(error) if error.kind() != io::ErrorKind::WouldBlock => Err(error),
             _ => Ok(None),
         }
@@ -85,15 +69,15 @@ impl RespConnection {
     /// Reads until the received bytes end with `end`, and returns them.
     ///
     /// # Errors
-    /// Returns an error on timeout, or on EOF with the received bytes as its message.
+    /// Returns an error on EOF or timeout. Its message includes the received bytes.
     pub fn read_through(&mut self, end: &[u8]) -> io::Result<Vec<u8>> {
-        while !self.received.ends_with(end) {
-            if self.receive()? == 0 {
-                let received = String::from_utf8_lossy(&self.received).into_owned();
-                return Err(io::Error::new(io::ErrorKind::UnexpectedEof, received));
+        while !self.0.buffer().unread().ends_with(end) {
+            if let Err(error) = self.0.fill() {
+                let received = self.0.buffer().unread().escape_ascii();
+                return Err(io::Error::new(error.kind(), format!("{error} after {received}")));
             }
         }
-        Ok(std::mem::take(&mut self.received))
+        Ok(self.0.buffer().take(usize::MAX).to_vec())
     }
 
     /// Reads raw bytes until the server closes the connection.
@@ -101,8 +85,9 @@ impl RespConnection {
     /// # Errors
     /// Returns an error if a read fails or times out.
     pub fn read_to_end(&mut self) -> io::Result<Vec<u8>> {
-        while self.receive()? > 0 {}
-        Ok(std::mem::take(&mut self.received))
+        let mut received = self.0.buffer().take(usize::MAX).to_vec();
+        self.0.stream().read_to_end(&mut received)?;
+        Ok(received)
     }
 
     /// Shuts down the write side of the connection.
@@ -110,14 +95,7 @@ impl RespConnection {
     /// # Errors
     /// Returns an error if the connection is closed.
     pub fn shutdown_write(&self) -> io::Result<()> {
-        self.stream.shutdown(Shutdown::Write)
-    }
-
-    fn receive(&mut self) -> io::Result<usize> {
-        let mut buffer = [0; 16 * 1024];
-        let read = self.stream.read(&mut buffer)?;
-        self.received.extend_from_slice(&buffer[..read]);
-        Ok(read)
+        self.0.stream().shutdown(Shutdown::Write)
     }
 
     /// Sends a command and returns its reply.
@@ -125,10 +103,7 @@ impl RespConnection {
     /// # Errors
     /// Returns an error on EOF, timeout or invalid RESP.
     pub fn call(&mut self, args: &[&str]) -> io::Result<Reply> {
-        let mut request = Vec::new();
-        encode_command(&mut request, args.iter().map(|word| word.as_bytes()));
-        self.send(&request)?;
-        self.reply()
+        self.0.query(args)
     }
 }
 

@@ -149,31 +149,19 @@ fn scripts_match_expected_replies_in_all_modes() {
 
 /// Runs the same scripts against a real Redis.
 mod oracle {
-    use std::io::{Read as _, Write as _};
     use std::net::TcpStream;
+
+    use quoris_client::{BlockingConnection, NO_LIMIT};
 
     use super::{Command, Context, Error, Runner, scripts};
     use crate::support::reply::Reply;
 
-    struct Oracle {
-        stream: TcpStream,
-    }
+    struct Oracle(BlockingConnection<TcpStream>);
 
     impl Oracle {
         fn line(&mut self, line: &str) -> Reply {
-            // Use a single write to avoid the delay from Nagle's algorithm and delayed ACKs.
-            let request = format!("{line}\r\n");
-            self.stream.write_all(request.as_bytes()).expect("the oracle listens");
-            let (mut bytes, mut piece) = (Vec::new(), [0; 8192]);
-            loop {
-                let len = self.stream.read(&mut piece).expect("the oracle answers");
-                assert!(len > 0, "the oracle closed the connection at {line}");
-                bytes.extend_from_slice(&piece[..len]);
-                let whole = std::panic::catch_unwind(|| Reply::decode(&bytes).0);
-                if let Ok(reply) = whole {
-                    return reply;
-                }
-            }
+            self.0.send_raw(format!("{line}\r\n").as_bytes()).expect("the oracle listens");
+            Reply::decode(self.0.receive_raw().unwrap_or_else(|error| panic!("{line}: {error}"))).0
         }
     }
 
@@ -220,7 +208,7 @@ mod oracle {
                 continue;
             }
             let stream = TcpStream::connect(&address).expect("the oracle listens");
-            let mut oracle = Oracle { stream };
+            let mut oracle = Oracle(BlockingConnection::new(stream, NO_LIMIT));
             oracle.line("FLUSHALL");
             let theirs = goldenscript::generate(&mut Unseeded(oracle), &input).expect("it runs");
             let mut ours = Unseeded(super::Script::new(super::RunMode::Plain));

@@ -6,32 +6,21 @@
 
 mod support;
 
-use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
 
+use quoris_client::{BlockingConnection, NO_LIMIT};
 use quoris_engine::Rng;
-use quoris_resp::encode_command;
 use support::reply::Reply;
 use support::session::Session;
 
 const CONSUMERS: [&str; 2] = ["alice", "bobby"];
 
-struct Oracle(TcpStream);
+struct Oracle(BlockingConnection<TcpStream>);
 
 impl Oracle {
     fn call(&mut self, words: &[&[u8]]) -> Reply {
-        let mut request = Vec::new();
-        encode_command(&mut request, words.iter().copied());
-        self.0.write_all(&request).expect("the oracle listens");
-        let (mut bytes, mut chunk) = (Vec::new(), [0; 8192]);
-        loop {
-            let len = self.0.read(&mut chunk).expect("the oracle answers");
-            assert!(len > 0, "the oracle closed the connection");
-            bytes.extend_from_slice(&chunk[..len]);
-            if let Ok(reply) = std::panic::catch_unwind(|| Reply::decode(&bytes).0) {
-                return reply;
-            }
-        }
+        self.0.send(words).expect("the oracle listens");
+        Reply::decode(self.0.receive_raw().expect("the oracle answers")).0
     }
 
     fn line(&mut self, line: &str) -> Reply {
@@ -122,7 +111,8 @@ fn bulk(reply: Reply) -> Vec<u8> {
 #[test]
 fn streams_round_trip_through_redis() {
     let Ok(address) = std::env::var("ORACLE") else { return };
-    let mut oracle = Oracle(TcpStream::connect(address).expect("the oracle listens"));
+    let stream = TcpStream::connect(address).expect("the oracle listens");
+    let mut oracle = Oracle(BlockingConnection::new(stream, NO_LIMIT));
     for seed in 0..60 {
         let mut rng = Rng::new(seed);
         let mut session = Session::new(1);

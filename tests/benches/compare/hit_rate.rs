@@ -5,12 +5,12 @@
 //! has a resolution of one second.
 
 use std::collections::VecDeque;
-use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
+use quoris_client::{BlockingConnection, NO_LIMIT};
 use quoris_resp::Reply;
 use quoris_tests::cluster::Cluster;
 
@@ -156,9 +156,8 @@ enum ExpectedReply {
 
 /// A cache-aside client.
 struct Client {
-    stream: TcpStream,
+    connection: BlockingConnection<TcpStream>,
     out: Vec<u8>,
-    received: Vec<u8>,
     awaited: VecDeque<ExpectedReply>,
     value: String,
     lookups: u64,
@@ -170,9 +169,8 @@ impl Client {
         let stream = TcpStream::connect(address)?;
         stream.set_nodelay(true)?;
         Ok(Client {
-            stream,
+            connection: BlockingConnection::new(stream, NO_LIMIT),
             out: Vec::new(),
-            received: Vec::new(),
             awaited: VecDeque::new(),
             value: "x".repeat(VALUE_BYTES),
             lookups: 0,
@@ -219,23 +217,16 @@ impl Client {
     }
 
     fn send(&mut self) -> Result<()> {
-        self.stream.write_all(&self.out)?;
+        self.connection.send_raw(&self.out)?;
         self.out.clear();
         Ok(())
     }
 
     /// Reads all outstanding replies and returns the keys that missed.
     fn read_replies(&mut self) -> Result<Vec<u64>> {
-        let (mut missing, mut at, mut chunk) = (Vec::new(), 0, vec![0; 64 * 1024]);
-        while let Some(awaited) = self.awaited.front() {
-            let Some((reply, length)) = Reply::parse(&self.received[at..])? else {
-                let read = self.stream.read(&mut chunk).context("read a reply")?;
-                if read == 0 {
-                    bail!("the server closed the connection");
-                }
-                self.received.extend_from_slice(&chunk[..read]);
-                continue;
-            };
+        let mut missing = Vec::new();
+        while let Some(awaited) = self.awaited.pop_front() {
+            let reply = self.connection.receive().context("read a reply")?;
             if let Some(error) = reply.as_error() {
                 bail!("the server answered {error}");
             }
@@ -247,10 +238,7 @@ impl Client {
                 self.lookups += u64::from(asked.counts);
                 self.hits += u64::from(asked.counts && is_there);
             }
-            at += length;
-            self.awaited.pop_front();
         }
-        self.received.clear();
         Ok(missing)
     }
 }

@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, bail};
 use mio::net::TcpStream;
 use mio::{Events, Interest, Poll, Token};
+use quoris_client::{BlockingConnection, NO_LIMIT};
 use quoris_resp::Reply;
 
 /// Which command a case sends.
@@ -106,27 +107,14 @@ pub fn fill(
     count: u64,
     mut encode: impl FnMut(&mut Vec<u8>, u64),
 ) -> Result<()> {
-    let mut stream = std::net::TcpStream::connect(address)?;
-    let (mut received, mut chunk) = (Vec::new(), vec![0; 64 * 1024]);
+    let mut connection = BlockingConnection::new(std::net::TcpStream::connect(address)?, NO_LIMIT);
     for first in (0..count).step_by(512) {
         let mut out = Vec::new();
         let last = (first + 512).min(count);
         (first..last).for_each(|number| encode(&mut out, number));
-        stream.write_all(&out)?;
-        let mut missing = last - first;
-        while missing > 0 {
-            let read = stream.read(&mut chunk)?;
-            received.extend_from_slice(&chunk[..read]);
-            while let Some((reply, length)) = Reply::parse(&received)? {
-                if let Some(error) = reply.as_error() {
-                    bail!("filling: {error}");
-                }
-                received.drain(..length);
-                missing -= 1;
-            }
-            if read == 0 {
-                bail!("filling: the server closed the connection");
-            }
+        let replies = connection.pipeline(&out, (last - first) as usize).context("filling")?;
+        if let Some(error) = replies.iter().find_map(Reply::as_error) {
+            bail!("filling: {error}");
         }
     }
     Ok(())
@@ -134,20 +122,11 @@ pub fn fill(
 
 /// Sends one request of a case and returns the reply.
 pub fn probe(address: SocketAddr, case: &Case) -> Result<Reply> {
-    let mut stream = std::net::TcpStream::connect(address)?;
+    let mut connection = BlockingConnection::new(std::net::TcpStream::connect(address)?, NO_LIMIT);
     let mut out = Vec::new();
     (case.encode)(&mut out, 0);
-    stream.write_all(&out)?;
-    let (mut received, mut chunk) = (Vec::new(), vec![0; 64 * 1024]);
-    loop {
-        let read = stream.read(&mut chunk)?;
-        received.extend_from_slice(&chunk[..read]);
-        match Reply::parse(&received)? {
-            Some((reply, _)) => return Ok(reply),
-            None if read == 0 => bail!("the server closed the connection"),
-            None => {}
-        }
-    }
+    connection.send_raw(&out)?;
+    Ok(connection.receive()?)
 }
 
 /// Runs `load` for one round, after a warm-up of a fifth of its length.

@@ -1,12 +1,12 @@
 //! Compares `CONFIG SET` replies, directive names and defaults with a real Redis, apart from
 //! intentional differences.
 
-use std::io::{BufRead, BufReader, Read, Write};
-use std::net::Shutdown;
+use std::io::{BufRead, BufReader};
 use std::os::unix::net::UnixStream;
 use std::process::{Child, Command, Stdio};
 
-use quoris_resp::{Reply, encode_command};
+use quoris_client::{BlockingConnection, NO_LIMIT};
+use quoris_resp::Reply;
 use tempfile::TempDir;
 
 use crate::Config;
@@ -36,15 +36,8 @@ impl Redis {
     }
 
     fn request(&self, command: &[&str]) -> Reply {
-        let mut input = Vec::new();
-        encode_command(&mut input, command.iter().map(|word| word.as_bytes()));
-        let mut stream =
-            UnixStream::connect(self.directory.path().join("redis.sock")).expect("connect");
-        stream.write_all(&input).expect("send");
-        stream.shutdown(Shutdown::Write).expect("shut down");
-        let mut output = Vec::new();
-        stream.read_to_end(&mut output).expect("receive");
-        Reply::parse(&output).expect("a reply").expect("a complete reply").0
+        let stream = UnixStream::connect(self.directory.path().join("redis.sock"));
+        BlockingConnection::new(stream.expect("connect"), NO_LIMIT).query(command).expect("a reply")
     }
 }
 

@@ -2,7 +2,8 @@
 
 use std::fmt::Write as _;
 
-/// A decoded reply.
+/// A decoded reply. Unlike [`quoris_resp::Reply`], it is ordered and keeps the text of a double,
+/// whose formatting the tests compare.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Reply {
     Simple(String),

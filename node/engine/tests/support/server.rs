@@ -1,11 +1,12 @@
 //! Runs a real Redis or Valkey server on a private Unix socket.
 
-use std::io::{BufRead as _, BufReader, ErrorKind, Read as _, Write as _};
+use std::io::{BufRead as _, BufReader, ErrorKind};
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStdout, Command, Stdio};
 
-use quoris_resp::{ReplyScanner, encode_command};
+use quoris_client::{BlockingConnection, NO_LIMIT};
+use quoris_resp::encode_command;
 
 use super::reply::{Reply, quote};
 
@@ -46,7 +47,7 @@ pub struct Server {
     /// Kept open, because the server writes its log there.
     _log: BufReader<ChildStdout>,
     dir: PathBuf,
-    stream: UnixStream,
+    connection: BlockingConnection<UnixStream>,
 }
 
 impl Server {
@@ -81,7 +82,8 @@ impl Server {
             assert!(read > 0, "{product:?} ended before it was ready: {output}");
         }
         let stream = UnixStream::connect(dir.join("server.sock")).expect("it is ready");
-        Some(Server { process, _log: log, dir, stream })
+        let connection = BlockingConnection::new(stream, NO_LIMIT);
+        Some(Server { process, _log: log, dir, connection })
     }
 
     /// Sends one command and returns its reply.
@@ -95,19 +97,12 @@ impl Server {
         for words in commands {
             encode_command(&mut request, words.as_ref().iter().map(AsRef::as_ref));
         }
-        self.stream.write_all(&request).expect("the server listens");
-        let (mut received, mut chunk) = (Vec::new(), vec![0; 64 * 1024]);
-        let (mut replies, mut scanner) = (Vec::new(), ReplyScanner::default());
-        while replies.len() < commands.len() {
-            let len = self.stream.read(&mut chunk).unwrap_or(0);
-            assert!(len > 0, "the server closed the connection: {}", format_commands(commands));
-            received.extend_from_slice(&chunk[..len]);
-            while let Some(len) = scanner.scan(&received).expect("a reply") {
-                replies.push(Reply::decode(&received[..len]).0);
-                received.drain(..len);
-            }
-        }
-        replies
+        self.connection.send_raw(&request).expect("the server listens");
+        let receive = |_| match self.connection.receive_raw() {
+            Ok(bytes) => Reply::decode(bytes).0,
+            Err(error) => panic!("{error}: {}", format_commands(commands)),
+        };
+        commands.iter().map(receive).collect()
     }
 
     /// Runs `SAVE` and returns the RDB file.

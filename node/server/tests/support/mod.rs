@@ -5,6 +5,7 @@
 use std::rc::Rc;
 use std::sync::Arc;
 
+use quoris_client::{Connection, NO_LIMIT};
 use quoris_cluster::Route;
 use quoris_config::Config;
 use quoris_consensus::{Offload, Tcp, sync_inline};
@@ -12,9 +13,10 @@ use quoris_engine::Slot;
 use quoris_env::event_log::NoopEventLog;
 use quoris_env::{Entropy, Env, Exit};
 use quoris_gateway::{Gateway, ParkReason, Routes, Session};
+use quoris_resp::Reply;
 use quoris_server::{Node, SystemClock};
 use quoris_storage::{DataDir, Disk, DiskMeta, MemoryDisk};
-use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
+use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::task::JoinHandle;
 
@@ -136,10 +138,7 @@ trait Stream: AsyncRead + AsyncWrite + Unpin {}
 impl<S: AsyncRead + AsyncWrite + Unpin> Stream for S {}
 
 /// A client that sends raw bytes and asserts on raw replies.
-pub struct Client {
-    stream: Box<dyn Stream>,
-    received: Vec<u8>,
-}
+pub struct Client(Connection<Box<dyn Stream>>);
 
 impl Client {
     pub async fn connect(gateway: &Gateway) -> Client {
@@ -150,7 +149,7 @@ impl Client {
 
     /// Wraps an established connection.
     pub fn from_stream(stream: impl AsyncRead + AsyncWrite + Unpin + 'static) -> Client {
-        Client { stream: Box::new(stream), received: Vec::new() }
+        Client(Connection::new(Box::new(stream), NO_LIMIT))
     }
 
     /// Retries connecting until `port` accepts.
@@ -164,17 +163,17 @@ impl Client {
     }
 
     pub async fn send(&mut self, bytes: &[u8]) {
-        self.stream.write_all(bytes).await.expect("the node reads");
+        self.0.send_raw(bytes).await.expect("the node reads");
     }
 
     /// Like [`Client::send`], but ignores errors because the node may have closed the connection.
     pub async fn try_send(&mut self, bytes: &[u8]) {
-        let _ = self.stream.write_all(bytes).await;
+        let _ = self.0.send_raw(bytes).await;
     }
 
     /// Shuts down the write side of the connection.
     pub async fn shutdown_write(&mut self) {
-        self.stream.shutdown().await.expect("the connection is open");
+        self.0.stream().shutdown().await.expect("the connection is open");
     }
 
     /// Reads `expected.len()` bytes and asserts that they equal `expected`.
@@ -182,14 +181,8 @@ impl Client {
     pub fn expect<'a>(&'a mut self, expected: &'a str) -> impl Future<Output = ()> + 'a {
         let caller = std::panic::Location::caller();
         async move {
-            while self.received.len() < expected.len() {
-                let count = self.stream.read_buf(&mut self.received).await.unwrap_or(0);
-                let so_far = String::from_utf8_lossy(&self.received);
-                assert!(count > 0, "closed after {so_far:?} instead of {expected:?} at {caller}");
-            }
-            let rest = self.received.split_off(expected.len());
-            let got = std::mem::replace(&mut self.received, rest);
-            assert_eq!(String::from_utf8_lossy(&got), expected, "at {caller}");
+            let context = format!("expecting {expected:?} at {caller}");
+            assert_eq!(self.read_exact(expected.len(), &context).await, expected, "at {caller}");
         }
     }
 
@@ -203,45 +196,43 @@ impl Client {
         let caller = std::panic::Location::caller();
         async move {
             self.send(format!("{line}\r\n").as_bytes()).await;
-            while self.received.len() < expected.len() {
-                let count = self.stream.read_buf(&mut self.received).await.unwrap_or(0);
-                let so_far = String::from_utf8_lossy(&self.received);
-                assert!(count > 0, "{line}: closed after {so_far:?} at {caller}");
-            }
-            let rest = self.received.split_off(expected.len());
-            let got = std::mem::replace(&mut self.received, rest);
-            assert_eq!(String::from_utf8_lossy(&got), expected, "{line} at {caller}");
+            let context = format!("{line} at {caller}");
+            assert_eq!(self.read_exact(expected.len(), &context).await, expected, "{context}");
         }
     }
 
     /// Reads one line and returns it without the CRLF.
     pub async fn read_line(&mut self) -> String {
         loop {
-            if let Some(end) = self.received.windows(2).position(|two| two == b"\r\n") {
-                let rest = self.received.split_off(end + 2);
-                let line = std::mem::replace(&mut self.received, rest);
-                return String::from_utf8_lossy(&line[..end]).into_owned();
+            let buffer = self.0.buffer();
+            if let Some(end) = buffer.unread().windows(2).position(|two| two == b"\r\n") {
+                return String::from_utf8_lossy(&buffer.take(end + 2)[..end]).into_owned();
             }
-            let count = self.stream.read_buf(&mut self.received).await.unwrap_or(0);
-            assert!(count > 0, "closed after {:?}", String::from_utf8_lossy(&self.received));
+            assert!(self.0.fill().await.is_ok(), "closed after {:?}", self.unread());
         }
     }
 
     pub async fn read_bulk(&mut self) -> String {
-        let header = self.read_line().await;
-        let len: usize = header.trim_start_matches('$').parse().expect("a bulk string");
-        while self.received.len() < len + 2 {
-            let count = self.stream.read_buf(&mut self.received).await.unwrap_or(0);
-            assert!(count > 0, "closed inside a bulk string");
+        match self.0.receive().await.expect("a reply") {
+            Reply::Bulk(bytes) => String::from_utf8_lossy(&bytes).into_owned(),
+            other => panic!("expected a bulk string, got {other:?}"),
         }
-        let rest = self.received.split_off(len + 2);
-        let text = std::mem::replace(&mut self.received, rest);
-        String::from_utf8_lossy(&text[..len]).into_owned()
     }
 
     /// Waits until the node closes the connection and returns the unread data.
     pub async fn read_to_end(mut self) -> String {
-        while self.stream.read_buf(&mut self.received).await.unwrap_or(0) > 0 {}
-        String::from_utf8_lossy(&self.received).into_owned()
+        while self.0.fill().await.is_ok() {}
+        self.unread()
+    }
+
+    async fn read_exact(&mut self, len: usize, context: &str) -> String {
+        match self.0.receive_exact(len).await {
+            Ok(bytes) => String::from_utf8_lossy(bytes).into_owned(),
+            Err(error) => panic!("{error} after {:?}: {context}", self.unread()),
+        }
+    }
+
+    fn unread(&mut self) -> String {
+        String::from_utf8_lossy(self.0.buffer().unread()).into_owned()
     }
 }
