@@ -9,29 +9,10 @@ pub fn nearest(name: &str) -> Option<&'static str> {
     DIRECTIVES
         .iter()
         .flat_map(super::Directive::names)
-        .map(|known| (distance(name.as_bytes(), known.as_bytes()), known))
+        .map(|known| (strsim::osa_distance(&name, known), known))
         .filter(|(distance, _)| *distance <= tolerance)
         .min_by_key(|(distance, _)| *distance)
         .map(|(_, known)| known)
-}
-
-/// Returns the edit distance from `a` to `b`, counting insertions, deletions, substitutions and
-/// adjacent transpositions.
-fn distance(a: &[u8], b: &[u8]) -> usize {
-    let mut before = vec![0; b.len() + 1];
-    let mut previous: Vec<usize> = (0..=b.len()).collect();
-    for i in 1..=a.len() {
-        let mut current = vec![i; b.len() + 1];
-        for j in 1..=b.len() {
-            let replaced = previous[j - 1] + usize::from(a[i - 1] != b[j - 1]);
-            current[j] = replaced.min(previous[j] + 1).min(current[j - 1] + 1);
-            if i > 1 && j > 1 && a[i - 1] == b[j - 2] && a[i - 2] == b[j - 1] {
-                current[j] = current[j].min(before[j - 2] + 1);
-            }
-        }
-        before = std::mem::replace(&mut previous, current);
-    }
-    previous[b.len()]
 }
 
 #[cfg(test)]
