@@ -141,7 +141,7 @@ impl Api {
             Ok(replies) => replies[0].as_str().unwrap_or_default().to_owned(),
             Err(answer) => return answer,
         };
-        let id = (self.token_source)().iter().map(|byte| format!("{byte:02x}")).collect::<String>();
+        let id = hex::encode((self.token_source)());
         let mut sessions = self.sessions();
         sessions.retain(|_, session| session.last_used.elapsed() < SESSION_IDLE_TIMEOUT);
         if sessions.len() >= SESSIONS_MAX {

@@ -5,7 +5,6 @@
 //! locked while the directory is open, so that a second process cannot use it.
 
 use std::cell::RefCell;
-use std::fmt::Write as _;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -178,10 +177,7 @@ fn read_id(disk: &dyn Disk, path: &Path) -> Result<String, IdentityError> {
 }
 
 fn create_id(disk: &dyn Disk, path: &Path, new_id: [u8; 20]) -> Result<String, IdentityError> {
-    let mut id = String::with_capacity(41);
-    for byte in new_id {
-        write!(id, "{byte:02x}").expect("writing to a String cannot fail");
-    }
+    let id = hex::encode(new_id);
     replace_file(disk, path, format!("{id}\n").as_bytes())
         .map_err(io_error("create the file", path))?;
     Ok(id)

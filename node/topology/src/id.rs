@@ -23,20 +23,6 @@ impl fmt::Display for ParseIdError {
 
 impl core::error::Error for ParseIdError {}
 
-fn parse_hex(text: &str) -> Result<[u8; 20], ParseIdError> {
-    let digits = text.as_bytes();
-    if digits.len() != 40 {
-        return Err(ParseIdError);
-    }
-    let mut bytes = [0; 20];
-    for (byte, pair) in bytes.iter_mut().zip(digits.chunks_exact(2)) {
-        let high = char::from(pair[0]).to_digit(16).ok_or(ParseIdError)?;
-        let low = char::from(pair[1]).to_digit(16).ok_or(ParseIdError)?;
-        *byte = (high << 4 | low) as u8;
-    }
-    Ok(bytes)
-}
-
 macro_rules! id {
     ($(#[$doc:meta])* $name:ident) => {
         $(#[$doc])*
@@ -55,7 +41,7 @@ macro_rules! id {
 
         impl fmt::Display for $name {
             fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                self.0.iter().try_for_each(|byte| write!(f, "{byte:02x}"))
+                f.write_str(&hex::encode(self.0))
             }
         }
 
@@ -69,7 +55,7 @@ macro_rules! id {
             type Err = ParseIdError;
 
             fn from_str(text: &str) -> Result<Self, ParseIdError> {
-                parse_hex(text).map(Self)
+                hex::FromHex::from_hex(text).map(Self).map_err(|_| ParseIdError)
             }
         }
 

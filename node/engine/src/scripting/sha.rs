@@ -3,6 +3,7 @@
 use core::fmt;
 use core::hash::{Hash, Hasher};
 
+use hex::FromHex;
 use sha1::{Digest as _, Sha1};
 
 /// The SHA-1 digest that identifies a script.
@@ -16,44 +17,16 @@ impl Sha {
 
     /// Reads forty hexadecimal digits of either case.
     pub fn parse(text: &[u8]) -> Option<Sha> {
-        let (pairs, rest) = text.as_chunks::<2>();
-        if pairs.len() != 20 || !rest.is_empty() {
-            return None;
-        }
-        // Check for invalid digits once at the end, because EVALSHA parses a digest on every call.
-        let (mut bytes, mut wrong) = ([0; 20], 0);
-        for (byte, [high, low]) in bytes.iter_mut().zip(pairs) {
-            let (high, low) = (DIGITS[*high as usize], DIGITS[*low as usize]);
-            wrong |= high | low;
-            *byte = high << 4 | low & 15;
-        }
-        (wrong & NO_DIGIT == 0).then_some(Sha(bytes))
+        FromHex::from_hex(text).ok().map(Sha)
     }
 
     /// Forty lower-case hexadecimal digits.
     pub fn hex(&self) -> [u8; 40] {
         let mut text = [0; 40];
-        for (pair, byte) in text.as_chunks_mut::<2>().0.iter_mut().zip(self.0) {
-            *pair = [byte >> 4, byte & 15].map(|digit| b"0123456789abcdef"[digit as usize]);
-        }
+        hex::encode_to_slice(self.0, &mut text).expect("two digits per byte");
         text
     }
 }
-
-const NO_DIGIT: u8 = 0x80;
-
-/// The value of each byte as a hexadecimal digit, or `NO_DIGIT`.
-const DIGITS: [u8; 256] = {
-    let mut digits = [NO_DIGIT; 256];
-    let mut digit = 0;
-    while digit < 16 {
-        let letter = b"0123456789abcdef"[digit];
-        digits[letter as usize] = digit as u8;
-        digits[letter.to_ascii_uppercase() as usize] = digit as u8;
-        digit += 1;
-    }
-    digits
-};
 
 /// Uses the first eight bytes, since the value is already a hash.
 impl Hash for Sha {

@@ -52,17 +52,9 @@ pub struct MigrationAttempt {
 impl MigrationAttempt {
     /// Parses a job ID of 40 hexadecimal digits and an attempt number.
     pub fn parse(job: &[u8], number: &[u8]) -> Option<MigrationAttempt> {
-        let (pairs, rest) = job.as_chunks::<2>();
-        let digit = |byte: u8| char::from(byte).to_digit(16);
-        let mut id = [0; 20];
-        if pairs.len() != id.len() || !rest.is_empty() {
-            return None;
-        }
-        for (byte, [high, low]) in id.iter_mut().zip(pairs) {
-            *byte = (digit(*high)? << 4 | digit(*low)?) as u8;
-        }
+        let job = hex::FromHex::from_hex(job).ok()?;
         let number = quoris_resp::parse_i64(number)?;
-        Some(MigrationAttempt { job: id, number: u64::try_from(number).ok()? })
+        Some(MigrationAttempt { job, number: u64::try_from(number).ok()? })
     }
 
     /// Returns whether this is a different job, or a later attempt of the same job.
@@ -73,8 +65,7 @@ impl MigrationAttempt {
 
 impl fmt::Display for MigrationAttempt {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.job.iter().try_for_each(|byte| write!(f, "{byte:02x}"))?;
-        write!(f, " {}", self.number)
+        write!(f, "{} {}", hex::encode(self.job), self.number)
     }
 }
 

@@ -327,18 +327,11 @@ impl Parent {
 
 /// Decodes exactly `N` bytes from lowercase hexadecimal.
 fn bytes<const N: usize>(text: &[u8]) -> Result<[u8; N], ()> {
-    let digit = |byte: u8| match byte {
-        b'0'..=b'9' => Ok(byte - b'0'),
-        b'a'..=b'f' => Ok(byte - b'a' + 10),
-        _ => Err(()),
-    };
-    if text.len() != 2 * N {
+    if text.iter().any(u8::is_ascii_uppercase) {
         return Err(());
     }
     let mut bytes = [0; N];
-    for (byte, pair) in bytes.iter_mut().zip(text.chunks(2)) {
-        *byte = (digit(pair[0])? << 4) | digit(pair[1])?;
-    }
+    hex::decode_to_slice(text, &mut bytes).map_err(drop)?;
     Ok(bytes)
 }
 

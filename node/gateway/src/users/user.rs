@@ -2,7 +2,6 @@
 
 use std::cell::OnceCell;
 use std::collections::BTreeSet;
-use std::fmt::Write as _;
 use std::rc::Rc;
 
 use quoris_config::PrincipalKind;
@@ -335,11 +334,7 @@ fn digest_in(rule: &[u8]) -> Result<String, AclParseError> {
 }
 
 fn digest(password: &[u8]) -> String {
-    let mut text = String::with_capacity(DIGEST_LEN);
-    for byte in Sha256::digest(password) {
-        let _ = write!(text, "{byte:02x}");
-    }
-    text
+    hex::encode(Sha256::digest(password))
 }
 
 #[cfg(test)]

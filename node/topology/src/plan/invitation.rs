@@ -5,7 +5,6 @@
 //! are not bootstrapped again. The one exception is a new shard whose first member is the invitee.
 //! The topology decides whether that applies; the invitee never infers it.
 
-use alloc::string::String;
 use alloc::vec::Vec;
 
 use serde::{Deserialize, Serialize};
@@ -28,16 +27,7 @@ pub struct Invitee {
 impl Invitee {
     /// Decodes the hash seed. Returns `None` if it is malformed.
     pub fn seed(&self) -> Option<[u8; 16]> {
-        let digits = self.hash_seed.0.as_bytes();
-        let mut seed = [0; 16];
-        if digits.len() != 2 * seed.len() {
-            return None;
-        }
-        for (byte, pair) in seed.iter_mut().zip(digits.chunks_exact(2)) {
-            let digit = |index: usize| char::from(pair[index]).to_digit(16);
-            *byte = (digit(0)? << 4 | digit(1)?) as u8;
-        }
-        Some(seed)
+        hex::FromHex::from_hex(&self.hash_seed.0).ok()
     }
 }
 
@@ -57,7 +47,7 @@ impl Plan {
             slots: topology.slots_of(shard.id),
             members: shard.members.clone(),
         };
-        let hash_seed: String = hash_seed.iter().map(|byte| alloc::format!("{byte:02x}")).collect();
+        let hash_seed = hex::encode(hash_seed);
         Some(Self {
             cluster_id,
             secret: Some(secret),

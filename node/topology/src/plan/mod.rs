@@ -86,7 +86,7 @@ pub struct Secret(pub String);
 impl Secret {
     /// Creates a cluster secret by hex-encoding random bytes.
     pub fn from_random(random: [u8; 32]) -> Self {
-        Self(random.iter().map(|byte| format!("{byte:02x}")).collect())
+        Self(hex::encode(random))
     }
 }
 

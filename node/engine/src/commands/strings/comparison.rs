@@ -66,7 +66,9 @@ const DIGEST_LEN: usize = 16;
 /// Returns the `DIGEST` of a string: its 64-bit XXH3 hash in hexadecimal.
 pub(super) fn digest(bytes: &[u8]) -> [u8; DIGEST_LEN] {
     let hash = xxhash_rust::xxh3::xxh3_64(bytes);
-    core::array::from_fn(|at| b"0123456789abcdef"[(hash >> (60 - 4 * at)) as usize & 15])
+    let mut text = [0; DIGEST_LEN];
+    hex::encode_to_slice(hash.to_be_bytes(), &mut text).expect("two digits per byte");
+    text
 }
 
 #[cfg(test)]
