@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use quoris_config::{Config, TlsClientAuth};
-use quoris_storage::{Disk, read_file, utc};
+use quoris_storage::{Disk, read_file};
 use rustls::crypto::{CryptoProvider, ring};
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
@@ -131,22 +131,22 @@ impl Credentials {
     pub(super) fn expires_at_ms(&self) -> Option<u64> {
         let certificates = self.certificate.certificates().ok()?;
         let [_, end] = validity(certificates.first()?)?;
-        utc::parse(&end)
+        Some(end.unix_duration().as_secs() * 1000)
     }
 
     /// Returns an error if the server certificate is expired or not yet valid at `now_ms`.
     pub(super) fn validity_error(&self, now_ms: u64) -> Option<TlsError> {
         let certificates = self.certificate.certificates().ok()?;
         let [begin, end] = validity(certificates.first()?)?;
-        let now = utc::format(now_ms);
-        if now < begin {
+        let now_s = now_ms / 1000;
+        if now_s < begin.unix_duration().as_secs() {
             return Some(
-                self.certificate.invalid(format!("the certificate is not valid before {begin}Z")),
+                self.certificate.invalid(format!("the certificate is not valid before {begin}")),
             );
         }
         // `notAfter` is inclusive.
-        let is_expired = now.get(..end.len()).is_some_and(|now| now > &*end);
-        is_expired.then(|| self.certificate.invalid(format!("the certificate expired at {end}Z")))
+        let is_expired = now_s > end.unix_duration().as_secs();
+        is_expired.then(|| self.certificate.invalid(format!("the certificate expired at {end}")))
     }
 
     /// Builds the rustls server configuration.

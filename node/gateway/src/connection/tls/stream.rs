@@ -53,7 +53,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> TlsStream<S> {
 
     /// Returns the common name of the client's certificate, which the handshake has verified.
     pub(super) fn client_name(&self) -> Option<Vec<u8>> {
-        common_name(self.tls.peer_certificates()?.first()?).map(<[u8]>::to_vec)
+        common_name(self.tls.peer_certificates()?.first()?)
     }
 
     /// Decrypts `room[at..end]` to the start of `room` and returns the plaintext length.
