@@ -32,7 +32,7 @@ impl FromStr for TimeSpec {
     fn from_str(text: &str) -> Result<Self, String> {
         let parsed = ago(text).map(Self::Ago).or_else(|| parse(text).map(Self::At));
         parsed.ok_or_else(|| {
-            "expected a duration such as 90s, 15m, 2h or 7d, or a UTC time such as \
+            "expected a duration such as 90s, 15m, 2h or 7d, or a valid UTC time such as \
          2026-01-31T12:30"
                 .into()
         })
@@ -76,9 +76,30 @@ mod tests {
     }
 
     #[test]
+    fn time_after_the_year_9999_is_formatted_as_a_number() {
+        assert_eq!(format(u64::MAX), "18446744073709551615 ms after the Unix epoch");
+    }
+
+    #[test]
+    fn fraction_of_a_second_is_decimal() {
+        for (fraction, ms) in [("5", 500), ("05", 50), ("005", 5), ("25Z", 250), ("123999", 123)] {
+            let text = format!("1970-01-01T00:00:00.{fraction}");
+            assert_eq!(text.parse(), Ok(TimeSpec::At(ms)), "{text}");
+        }
+    }
+
+    #[test]
+    fn nonexistent_dates_are_rejected() {
+        for text in ["2026-02-31", "2026-02-29T12:00", "2100-02-29", "2026-04-31", "2026-01-00"] {
+            assert!(text.parse::<TimeSpec>().is_err(), "{text}");
+        }
+    }
+
+    #[test]
     fn partial_timestamps_and_durations_are_parsed() {
         assert_eq!("1970-01-02".parse(), Ok(TimeSpec::At(DAY_MS)));
         assert_eq!("1970-01-02 00:01".parse(), Ok(TimeSpec::At(DAY_MS + 60_000)));
+        assert_eq!("1970-1-2T0:1:2".parse(), Ok(TimeSpec::At(DAY_MS + 62_000)));
         assert_eq!("90s".parse(), Ok(TimeSpec::Ago(90_000)));
         assert_eq!("2h".parse::<TimeSpec>().map(|since| since.unix_ms(7_200_001)), Ok(1));
         for text in [
@@ -91,7 +112,8 @@ mod tests {
             "1970-01-01T12",
             "1-1-1",
             "99999999999999999999d",
-            "1970-01-01T00:00:00.1000",
+            "1970-01-01T00:00:00.",
+            "1970-01-01T00:00:00.123x",
             "ü",
             "1969-12-31",
         ] {
