@@ -138,14 +138,14 @@ impl Credentials {
     pub(super) fn validity_error(&self, now_ms: u64) -> Option<TlsError> {
         let certificates = self.certificate.certificates().ok()?;
         let [begin, end] = validity(certificates.first()?)?;
-        let now_s = now_ms / 1000;
-        if now_s < begin.unix_duration().as_secs() {
+        let now_seconds = now_ms / 1000;
+        if now_seconds < begin.unix_duration().as_secs() {
             return Some(
                 self.certificate.invalid(format!("the certificate is not valid before {begin}")),
             );
         }
         // `notAfter` is inclusive.
-        let is_expired = now_s > end.unix_duration().as_secs();
+        let is_expired = now_seconds > end.unix_duration().as_secs();
         is_expired.then(|| self.certificate.invalid(format!("the certificate expired at {end}")))
     }
 
