@@ -1,62 +1,112 @@
-//! A fake OpenTelemetry collector that records the OTLP/HTTP JSON requests it receives.
+//! A fake OpenTelemetry collector that records the OTLP/HTTP requests it receives.
 
-use std::io::{self, BufRead as _, BufReader, Read as _, Write as _};
-use std::net::{TcpListener, TcpStream};
+use std::io::{self, BufRead as _, BufReader, Read, Write};
+use std::net::TcpListener;
 use std::sync::{Arc, Mutex};
 
-use serde_json::Value;
+use opentelemetry_proto::tonic::logs::v1::{LogRecord, LogsData};
+use opentelemetry_proto::tonic::metrics::v1::{Metric, MetricsData};
+use opentelemetry_proto::tonic::trace::v1::{Span, TracesData};
+use prost::Message;
+use rustls::pki_types::pem::PemObject as _;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::{ServerConfig, ServerConnection, StreamOwned};
+
+use crate::certificates::Identity;
 
 /// A collector that listens until the test process exits.
 #[derive(Debug)]
 pub struct Collector {
-    port: u16,
-    received: Arc<Mutex<Vec<(String, Value)>>>,
+    endpoint: String,
+    received: Arc<Mutex<Vec<Request>>>,
+}
+
+#[derive(Clone, Debug)]
+pub struct Request {
+    /// The request line and the header lines.
+    pub head: String,
+    body: Vec<u8>,
 }
 
 impl Collector {
-    /// Starts a collector on a free port.
-    ///
-    /// # Panics
-    /// Panics if no port is free.
-    pub fn start() -> Collector {
+    /// Starts a collector on a free port. It uses TLS if it has an `identity`.
+    pub fn start(identity: Option<&Identity>) -> Collector {
         let listener = TcpListener::bind("127.0.0.1:0").expect("a port is free");
-        let port = listener.local_addr().expect("a bound socket").port();
+        let scheme = if identity.is_some() { "https" } else { "http" };
+        let endpoint = format!("{scheme}://{}", listener.local_addr().expect("a bound socket"));
+        let tls = identity.map(tls_config);
         let received = Arc::<Mutex<Vec<_>>>::default();
         let keep = Arc::clone(&received);
         std::thread::spawn(move || {
             for stream in listener.incoming().flatten() {
-                // A stopping node may abort its request.
-                if let Ok(request) = handle_request(stream) {
-                    keep.lock().expect("lock not poisoned").push(request);
-                }
+                let request = match tls.clone().map(ServerConnection::new) {
+                    Some(tls) => handle_request(StreamOwned::new(tls.expect("valid TLS"), stream)),
+                    None => handle_request(stream),
+                };
+                // A node may abort its request when it stops or rejects the certificate.
+                keep.lock().expect("lock not poisoned").extend(request);
             }
         });
-        Collector { port, received }
+        Collector { endpoint, received }
     }
 
     /// Returns the value for `otlp-endpoint`.
-    pub fn endpoint(&self) -> String {
-        format!("http://127.0.0.1:{}", self.port)
+    pub fn endpoint(&self) -> &str {
+        &self.endpoint
     }
 
-    /// Returns all items posted to `path` so far. The three keys locate them in the request body,
-    /// for example `resourceSpans`, `scopeSpans` and `spans` for `/v1/traces`.
-    ///
-    /// # Panics
-    /// Panics if a request has a different structure.
-    pub fn items(&self, path: &str, [resource, scope, item]: [&str; 3]) -> Vec<Value> {
-        let received = self.received.lock().expect("lock not poisoned");
-        let sent = received.iter().filter(|(to, _)| to == path);
-        let items = sent.flat_map(|(_, sent)| {
-            let items = &sent[resource][0][scope][0][item];
-            items.as_array().expect("it has the form of OTLP").clone()
-        });
-        items.collect()
+    pub fn requests(&self) -> Vec<Request> {
+        self.received.lock().expect("lock not poisoned").clone()
+    }
+
+    pub fn spans(&self) -> Vec<Span> {
+        let resources = self.bodies::<TracesData>("traces").flat_map(|data| data.resource_spans);
+        resources.flat_map(|resource| resource.scope_spans).flat_map(|scope| scope.spans).collect()
+    }
+
+    pub fn metrics(&self) -> Vec<Metric> {
+        let resources =
+            self.bodies::<MetricsData>("metrics").flat_map(|data| data.resource_metrics);
+        resources
+            .flat_map(|resource| resource.scope_metrics)
+            .flat_map(|scope| scope.metrics)
+            .collect()
+    }
+
+    pub fn logs(&self) -> Vec<LogRecord> {
+        let resources = self.bodies::<LogsData>("logs").flat_map(|data| data.resource_logs);
+        resources
+            .flat_map(|resource| resource.scope_logs)
+            .flat_map(|scope| scope.log_records)
+            .collect()
+    }
+
+    /// Decodes the requests for a signal. OTLP's data messages are encoded like its requests.
+    fn bodies<M: Message + Default>(&self, signal: &str) -> impl Iterator<Item = M> {
+        let start = format!("POST /v1/{signal} ");
+        let requests = self.requests().into_iter();
+        requests.filter(move |request| request.head.starts_with(&start)).map(|request| {
+            assert!(request.head.contains("content-type: application/x-protobuf\r\n"));
+            M::decode(&request.body[..]).expect("an OTLP message")
+        })
     }
 }
 
-/// Reads one request, replies with 200, and returns the path and body.
-fn handle_request(stream: TcpStream) -> io::Result<(String, Value)> {
+fn tls_config(identity: &Identity) -> Arc<ServerConfig> {
+    let certificate = CertificateDer::from_pem_slice(identity.certificate.as_bytes());
+    let key = PrivateKeyDer::from_pem_slice(identity.key.as_bytes()).expect("a key");
+    #[expect(deprecated, reason = "the post-quantum provider needs much more C code")]
+    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let config = ServerConfig::builder_with_provider(provider)
+        .with_safe_default_protocol_versions()
+        .expect("supported versions")
+        .with_no_client_auth()
+        .with_single_cert(vec![certificate.expect("a certificate")], key);
+    Arc::new(config.expect("a matching key"))
+}
+
+/// Reads one request and replies with 200.
+fn handle_request(stream: impl Read + Write) -> io::Result<Request> {
     let mut reader = BufReader::new(stream);
     let (mut head, mut len) = (String::new(), 0);
     while reader.read_line(&mut head)? > 2 {
@@ -67,7 +117,7 @@ fn handle_request(stream: TcpStream) -> io::Result<(String, Value)> {
     }
     let mut body = vec![0; len];
     reader.read_exact(&mut body)?;
-    reader.get_mut().write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\n{}")?;
-    let path = head.split(' ').nth(1).unwrap_or_default().to_owned();
-    Ok((path, serde_json::from_slice(&body)?))
+    reader.get_mut().write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 0\r\n\r\n")?;
+    reader.get_mut().flush()?;
+    Ok(Request { head, body })
 }

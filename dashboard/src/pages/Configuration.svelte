@@ -18,7 +18,7 @@
     values: string[]
   }
 
-  const SECRET = /pass$|^masterauth$/
+  const SECRET = /pass$|^masterauth$|^otlp-headers$/
 
   let search = $state('')
   let onlyChanged = $state(false)

@@ -61,19 +61,21 @@ pub(super) fn address(text: &str) -> Result<(), String> {
     }
 }
 
-/// Validates `otlp-endpoint`: an `http://` URL with a host and an optional port.
+/// Validates `otlp-endpoint`: an HTTP or HTTPS URL with a host, an optional port and no
+/// credentials, because the URL is logged.
 pub(super) fn otlp_endpoint(text: &str) -> Result<(), String> {
-    let host = text.strip_prefix("http://").map(|rest| rest.split('/').next().unwrap_or_default());
+    let rest = text.strip_prefix("http://").or_else(|| text.strip_prefix("https://"));
+    let host = rest.map(|rest| rest.split('/').next().unwrap_or_default());
     let is_given = host.is_some_and(|host| {
         let port = host.rsplit_once(':').map(|(_, port)| port).filter(|port| !port.ends_with(']'));
-        !host.is_empty() && port.is_none_or(|port| port.parse::<u16>().is_ok())
+        !host.is_empty()
+            && !host.contains('@')
+            && port.is_none_or(|port| port.parse::<u16>().is_ok())
     });
     if text.is_empty() || is_given && text.bytes().all(|byte| byte.is_ascii_graphic()) {
         Ok(())
     } else {
-        Err("argument must be a URL like http://localhost:4318; for TLS, forward through a local \
-         collector"
-            .into())
+        Err("argument must be a URL like http://localhost:4318 or https://example.com/otlp".into())
     }
 }
 

@@ -148,6 +148,8 @@ getters! {
     logfile -> Option<&Path> = text("logfile") => path;
     log_format -> LogFormat = number("log-format") => LogFormat::from_index;
     otlp_endpoint -> Option<&str> = text("otlp-endpoint") => non_empty;
+    otlp_ca_cert_file -> Option<&Path> = text("otlp-ca-cert-file") => path;
+    otlp_headers -> &str = text("otlp-headers");
     /// Zero disables sampling.
     otlp_trace_one_in -> u64 = number("otlp-trace-one-in") => |n| n as u64;
     /// Microseconds; negative disables the slow log.

@@ -11,9 +11,10 @@ use super::table::{self, index_of};
 const PASSWORD_BYTES_MAX: usize = 16 << 10;
 
 /// Indexes of each secret directive and of the directive that names a file to read it from.
-pub(super) const FROM_FILE: [(usize, usize); 2] = [
+pub(super) const FROM_FILE: [(usize, usize); 3] = [
     (index_of("requirepass"), index_of("requirepass-file")),
     (index_of("masterauth"), index_of("masterauth-file")),
+    (index_of("otlp-headers"), index_of("otlp-headers-file")),
 ];
 
 /// Reads a password: the file's only line, without its line ending.

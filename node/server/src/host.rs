@@ -72,13 +72,15 @@ fn start_otlp_exporter(
     let (Some(endpoint), Some(feed)) = (config.otlp_endpoint(), logging.export_queue()) else {
         return Ok(None);
     };
+    let collector =
+        telemetry::Collector::new(endpoint, config.otlp_ca_cert_file(), config.otlp_headers())?;
     let origin = telemetry::ExporterContext {
         version: env!("CARGO_PKG_VERSION"),
         instance: format!("{}:{}", telemetry::host_name(), config.main_port()),
         unix_us: || SystemClock.unix_us(),
         random_bytes: || SystemEntropy.next_id(),
     };
-    let exporter = telemetry::start_exporter(endpoint, origin, feed.clone(), registry.clone());
+    let exporter = telemetry::start_exporter(collector, origin, feed.clone(), registry.clone());
     Ok(Some(exporter.context("failed to start the OTLP exporter thread")?))
 }
 

@@ -1,29 +1,80 @@
 //! OTLP export of traces, metrics and logs.
 
 use std::collections::BTreeSet;
+use std::fs;
 
+use opentelemetry_proto::tonic::common::v1::{AnyValue, any_value};
+use opentelemetry_proto::tonic::metrics::v1::{metric::Data, number_data_point};
+use quoris_tests::certificates::Authority;
 use quoris_tests::client::{RespConnection, text};
 use quoris_tests::cluster::Cluster;
 use quoris_tests::collector::Collector;
+use quoris_tests::node::Node;
 use quoris_tests::wait;
-use serde_json::Value;
 
 const TRACE: &str = "4bf92f3577b34da6a3ce929d0e0e4736";
 const SPAN: &str = "00f067aa0ba902b7";
 
-const SPANS: (&str, [&str; 3]) = ("/v1/traces", ["resourceSpans", "scopeSpans", "spans"]);
-const METRICS: (&str, [&str; 3]) = ("/v1/metrics", ["resourceMetrics", "scopeMetrics", "metrics"]);
-const LOGS: (&str, [&str; 3]) = ("/v1/logs", ["resourceLogs", "scopeLogs", "logRecords"]);
+fn string(value: Option<&AnyValue>) -> Option<&str> {
+    match &value?.value {
+        Some(any_value::Value::StringValue(text)) => Some(text),
+        _ => None,
+    }
+}
 
-fn number(value: &Value) -> u64 {
-    value.as_str().and_then(|text| text.parse().ok()).expect("times are numbers in strings")
+fn wait_for_ready_line(collector: &Collector) {
+    wait::until("there are log lines", || {
+        collector.logs().into_iter().find(|line| string(line.body.as_ref()) == Some("ready"))
+    });
+}
+
+/// Starts a node that trusts only `authority` and sends an API key to `collector`.
+fn start_tls_exporter(collector: &Collector, authority: &Authority) -> Node {
+    let mut node = Node::prepare(&[], &[]);
+    let [ca_file, headers_file] =
+        ["ca.crt", "headers"].map(|name| node.dir().join(name).display().to_string());
+    fs::write(&ca_file, authority.certificate()).expect("it is writable");
+    fs::write(&headers_file, "Authorization=Bearer%20s3cr3t,x-team=db\n").expect("it is writable");
+    node.set_arguments(&[
+        "--otlp-endpoint",
+        collector.endpoint(),
+        "--otlp-ca-cert-file",
+        &ca_file,
+        "--otlp-headers-file",
+        &headers_file,
+    ]);
+    node.restart();
+    node
+}
+
+#[test]
+fn export_over_tls_sends_the_configured_headers() {
+    let authority = Authority::new("trusted");
+    let collector = Collector::start(Some(&authority.issue("collector")));
+    let node = start_tls_exporter(&collector, &authority);
+    wait_for_ready_line(&collector);
+    for request in collector.requests() {
+        assert!(request.head.contains("\r\nauthorization: Bearer s3cr3t\r\n"), "{}", request.head);
+        assert!(request.head.contains("\r\nx-team: db\r\n"), "{}", request.head);
+    }
+    assert!(!node.log().contains("s3cr3t"));
+}
+
+#[test]
+fn collector_with_an_untrusted_certificate_receives_nothing() {
+    let collector = Collector::start(Some(&Authority::new("untrusted").issue("collector")));
+    let node = start_tls_exporter(&collector, &Authority::new("trusted"));
+    wait::until("the certificate is rejected", || {
+        node.log().contains("invalid peer certificate: UnknownIssuer").then_some(())
+    });
+    assert!(collector.requests().is_empty());
+    assert!(!node.log().contains("s3cr3t"));
 }
 
 #[test]
 fn collector_receives_traces_metrics_and_logs() {
-    let collector = Collector::start();
-    let endpoint = collector.endpoint();
-    let arguments = ["--otlp-endpoint", &endpoint, "--cluster-node-timeout", "2000"];
+    let collector = Collector::start(None);
+    let arguments = ["--otlp-endpoint", collector.endpoint(), "--cluster-node-timeout", "2000"];
     let cluster = Cluster::start(1, 3, &arguments);
     let leader = cluster.leaders()[0];
     let mut client = RespConnection::connect(cluster.addresses()[leader]).expect("connect");
@@ -38,40 +89,31 @@ fn collector_receives_traces_metrics_and_logs() {
     assert_eq!(send(&["CLIENT", "SETINFO", "TRACEPARENT", ""]), "OK");
     assert_eq!(send(&["INCR", "untold"]), "1");
 
-    let ours = || {
-        let spans = collector.items(SPANS.0, SPANS.1);
-        spans.into_iter().filter(|span| span["traceId"] == TRACE).collect::<Vec<_>>()
-    };
-    let find = |name: &str| ours().into_iter().find(|span| span["name"] == name);
+    let ours = || collector.spans().into_iter().filter(|span| hex::encode(&span.trace_id) == TRACE);
+    let find = |name: &str| ours().find(|span| span.name == name);
     let set = wait::until("the write is traced", || find("SET"));
     let get = wait::until("the read is traced", || find("GET"));
-    assert_eq!(set["parentSpanId"], SPAN);
-    assert_eq!(get["parentSpanId"], SPAN);
-    let spans = ours();
-    let steps = spans.iter().filter(|span| span["parentSpanId"] == set["spanId"]);
-    let steps: Vec<_> = steps.collect();
-    let names: BTreeSet<_> = steps.iter().filter_map(|span| span["name"].as_str()).collect();
+    assert_eq!(hex::encode(&set.parent_span_id), SPAN);
+    assert_eq!(hex::encode(&get.parent_span_id), SPAN);
+    let steps: Vec<_> = ours().filter(|span| span.parent_span_id == set.span_id).collect();
+    let names: BTreeSet<_> = steps.iter().map(|span| span.name.as_str()).collect();
     // The two followers form a quorum, so the leader's own sync span may be missing.
     let names: Vec<_> = names.into_iter().filter(|name| *name != "sync").collect();
     assert_eq!(names, ["apply", "follow", "gather", "write"]);
     for step in steps {
-        let (begin, end) = (&step["startTimeUnixNano"], &step["endTimeUnixNano"]);
-        assert!(number(begin) <= number(end), "{step}");
+        assert!(step.start_time_unix_nano <= step.end_time_unix_nano, "{step:?}");
     }
     assert!(find("INCR").is_none());
 
     wait::until("there are metrics of all nodes", || {
-        let metrics = collector.items(METRICS.0, METRICS.1);
-        let up = metrics.iter().filter(|metric| metric["name"] == "redis_up");
+        let up = collector.metrics().into_iter().filter(|metric| metric.name == "redis_up");
         let ports = up.filter_map(|metric| {
-            let point = &metric["gauge"]["dataPoints"][0];
-            assert_eq!(point["asDouble"], 1.0);
-            point["attributes"][0]["value"]["stringValue"].as_str().map(str::to_owned)
+            let Some(Data::Gauge(gauge)) = metric.data else { panic!("redis_up is not a gauge") };
+            let point = &gauge.data_points[0];
+            assert_eq!(point.value, Some(number_data_point::Value::AsDouble(1.0)));
+            string(point.attributes[0].value.as_ref()).map(str::to_owned)
         });
         (ports.collect::<BTreeSet<_>>().len() == 3).then_some(())
     });
-    wait::until("there are log lines", || {
-        let lines = collector.items(LOGS.0, LOGS.1);
-        lines.into_iter().find(|line| line["body"]["stringValue"] == "ready")
-    });
+    wait_for_ready_line(&collector);
 }

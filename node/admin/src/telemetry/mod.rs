@@ -6,8 +6,8 @@
 //!                                          metrics ──┘ polled from the nodes, as for Prometheus
 //! ```
 //!
-//! The protocol is OTLP/HTTP with JSON encoding. Nodes never wait for the collector: data that it
-//! does not accept in time is dropped, and the loss is logged.
+//! The protocol is OTLP/HTTP with protobuf encoding. Nodes never wait for the collector: data that
+//! it does not accept in time is dropped, and the loss is logged.
 
 mod collector;
 mod otlp;
@@ -18,11 +18,11 @@ use std::io;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use serde_json::Value;
+use prost::Message;
 use tokio::sync::oneshot;
 use tokio::time::{MissedTickBehavior, interval};
 
-use self::collector::Collector;
+pub use self::collector::Collector;
 pub use self::queue::{ExportBatch, ExportQueue, LogRecord};
 use crate::node_registry::{NodeRegistry, NodeStatus};
 
@@ -66,7 +66,7 @@ pub fn host_name() -> String {
     name.trim().to_owned()
 }
 
-/// Starts a thread that exports to the collector at `endpoint`.
+/// Starts a thread that exports to `collector`.
 ///
 /// # Errors
 /// Fails if the runtime or the thread cannot be created.
@@ -75,7 +75,7 @@ pub fn host_name() -> String {
     reason = "a separate thread keeps this work off the node threads"
 )]
 pub fn start_exporter(
-    endpoint: &str,
+    collector: Collector,
     context: ExporterContext,
     queue: ExportQueue,
     registry: NodeRegistry,
@@ -83,14 +83,8 @@ pub fn start_exporter(
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let (stop, stopped) = oneshot::channel();
     let started_ns = (context.unix_us)() * 1000;
-    let exporter = OtlpExporter {
-        collector: Collector::new(endpoint),
-        context,
-        queue,
-        registry,
-        started_ns,
-        last_error: None,
-    };
+    let exporter =
+        OtlpExporter { collector, context, queue, registry, started_ns, last_error: None };
     let thread = std::thread::Builder::new().name("telemetry".to_owned());
     let thread = thread.spawn(move || runtime.block_on(exporter.run(stopped)))?;
     Ok(ExporterHandle { thread, stop })
@@ -102,7 +96,7 @@ struct OtlpExporter {
     queue: ExportQueue,
     registry: NodeRegistry,
     started_ns: u64,
-    /// The error of the previous request, if it failed.
+    /// The error of the previous request without its digits, if it failed.
     last_error: Option<String>,
 }
 
@@ -162,17 +156,20 @@ impl OtlpExporter {
     }
 
     /// Sends one request. Logs only changes between success and failure, or of the error.
-    async fn post(&mut self, path: &str, content: &Value) {
-        match self.collector.post(path, content.to_string()).await {
+    async fn post(&mut self, path: &str, request: &impl Message) {
+        match self.collector.post(path, request.encode_to_vec()).await {
             Ok(()) if self.last_error.take().is_some() => {
                 tracing::info!(collector = %self.collector, "telemetry export recovered");
             }
             Ok(()) => {}
             Err(error) => {
-                if self.last_error.as_ref() != Some(&error) {
+                let error = format!("{error:#}");
+                // The error for an expired certificate contains the current time.
+                let without_digits = error.replace(char::is_numeric, "");
+                if self.last_error.as_ref() != Some(&without_digits) {
                     tracing::warn!(collector = %self.collector, %error, "failed to export telemetry");
                 }
-                self.last_error = Some(error);
+                self.last_error = Some(without_digits);
             }
         }
     }

@@ -1,59 +1,65 @@
-//! OTLP JSON encoding. It represents 64-bit integers as strings and IDs in hexadecimal.
+//! Converts log records, traces and metric samples to OTLP requests.
 
 use std::collections::BTreeMap;
-use std::fmt::Write as _;
+use std::iter::once;
 
-use quoris_gateway::metrics::{Kind, Metric, Sample, Value as Found};
+use opentelemetry_proto::tonic::collector::logs::v1::ExportLogsServiceRequest;
+use opentelemetry_proto::tonic::collector::metrics::v1::ExportMetricsServiceRequest;
+use opentelemetry_proto::tonic::collector::trace::v1::ExportTraceServiceRequest;
+use opentelemetry_proto::tonic::common::v1::{AnyValue, InstrumentationScope, KeyValue, any_value};
+use opentelemetry_proto::tonic::logs::v1::{self as logs, ResourceLogs, ScopeLogs, SeverityNumber};
+use opentelemetry_proto::tonic::metrics::v1::{
+    AggregationTemporality, Gauge, Histogram, HistogramDataPoint, Metric, NumberDataPoint,
+    ResourceMetrics, ScopeMetrics, Sum, metric::Data, number_data_point,
+};
+use opentelemetry_proto::tonic::resource::v1::Resource;
+use opentelemetry_proto::tonic::trace::v1::{ResourceSpans, ScopeSpans, Span, span::SpanKind};
+use quoris_gateway::metrics::{Kind, Sample, Value};
 use quoris_gateway::observe::traces::{Trace, TraceStep};
-use serde_json::{Value, json};
 
 use super::{ExporterContext, LogRecord};
 
-/// Aggregation temporality: counters and histograms accumulate from process start.
-const CUMULATIVE: u8 = 2;
-/// Span kinds.
-const INTERNAL: u8 = 1;
-const SERVER: u8 = 2;
-const CLIENT: u8 = 3;
-
 /// Builds the body of `POST /v1/logs`.
-pub(super) fn logs(context: &ExporterContext, lines: Vec<LogRecord>) -> Value {
-    let records = lines.into_iter().map(|line| {
-        let target = std::iter::once(("target", line.target.to_owned()));
-        json!({
-            "timeUnixNano": line.time_ns.to_string(),
-            "severityNumber": severity(line.level),
-            "severityText": line.level,
-            "body": { "stringValue": line.text },
-            "attributes": attributes(target.chain(line.fields)),
-        })
+pub(super) fn logs(context: &ExporterContext, lines: Vec<LogRecord>) -> ExportLogsServiceRequest {
+    let records = lines.into_iter().map(|line| logs::LogRecord {
+        time_unix_nano: line.time_ns,
+        severity_number: severity(line.level).into(),
+        severity_text: line.level.to_owned(),
+        body: Some(string(line.text)),
+        attributes: attributes(once(("target", line.target.to_owned())).chain(line.fields)),
+        ..Default::default()
     });
-    let records: Vec<Value> = records.collect();
-    envelope(context, "resourceLogs", "scopeLogs", "logRecords", &records)
+    let (resource, scope) = origin(context);
+    let scope_logs =
+        vec![ScopeLogs { scope, log_records: records.collect(), ..Default::default() }];
+    let resource_logs = vec![ResourceLogs { resource, scope_logs, ..Default::default() }];
+    ExportLogsServiceRequest { resource_logs }
 }
 
-fn severity(level: &str) -> u8 {
+fn severity(level: &str) -> SeverityNumber {
     match level {
-        "TRACE" => 1,
-        "DEBUG" => 5,
-        "INFO" => 9,
-        "WARN" => 13,
-        _ => 17,
+        "TRACE" => SeverityNumber::Trace,
+        "DEBUG" => SeverityNumber::Debug,
+        "INFO" => SeverityNumber::Info,
+        "WARN" => SeverityNumber::Warn,
+        _ => SeverityNumber::Error,
     }
 }
 
 /// Builds the body of `POST /v1/traces`.
-pub(super) fn traces(context: &ExporterContext, traces: Vec<Trace>) -> Value {
-    let spans = traces.into_iter().flat_map(|trace| spans(context, trace));
-    envelope(context, "resourceSpans", "scopeSpans", "spans", &spans.collect::<Vec<_>>())
+pub(super) fn traces(context: &ExporterContext, traces: Vec<Trace>) -> ExportTraceServiceRequest {
+    let spans = traces.into_iter().flat_map(|trace| spans(context, trace)).collect();
+    let (resource, scope) = origin(context);
+    let scope_spans = vec![ScopeSpans { scope, spans, ..Default::default() }];
+    let resource_spans = vec![ResourceSpans { resource, scope_spans, ..Default::default() }];
+    ExportTraceServiceRequest { resource_spans }
 }
 
 /// Returns the span of a command, followed by a child span for each stage.
-fn spans(context: &ExporterContext, trace: Trace) -> Vec<Value> {
-    let id = || hex(&(context.random_bytes)()[..8]);
+fn spans(context: &ExporterContext, trace: Trace) -> Vec<Span> {
     let (trace_id, parent) = match trace.parent {
-        Some(parent) => (hex(&parent.trace), Some(hex(&parent.span))),
-        None => (hex(&(context.random_bytes)()[..16]), None),
+        Some(parent) => (parent.trace.to_vec(), parent.span.to_vec()),
+        None => ((context.random_bytes)()[..16].to_vec(), Vec::new()),
     };
     let name = trace.command.to_uppercase().replace('|', " ");
     let mut attrs = vec![
@@ -66,121 +72,111 @@ fn spans(context: &ExporterContext, trace: Trace) -> Vec<Value> {
         attrs.push(("quoris.entry.index", index.to_string()));
         attrs.push(("quoris.entry.commands", commands.to_string()));
     }
-    let command = id();
-    let span = |id: &str, parent: Option<&str>, name: &str, kind, (from, to): (u64, u64), attrs| {
-        json!({
-            "traceId": trace_id,
-            "spanId": id,
-            "parentSpanId": parent.unwrap_or_default(),
-            "name": name,
-            "kind": kind,
-            "startTimeUnixNano": from.to_string(),
-            "endTimeUnixNano": to.to_string(),
-            "attributes": attributes::<Vec<_>>(attrs),
-        })
+    let span = |parent: &[u8], name: &str, kind: SpanKind, (start, end), attributes| Span {
+        trace_id: trace_id.clone(),
+        span_id: (context.random_bytes)()[..8].to_vec(),
+        parent_span_id: parent.to_vec(),
+        name: name.to_owned(),
+        kind: kind.into(),
+        start_time_unix_nano: start,
+        end_time_unix_nano: end,
+        attributes,
+        ..Default::default()
     };
-    let mut spans = vec![span(&command, parent.as_deref(), &name, SERVER, trace.time_ns, attrs)];
+    let mut spans = vec![span(&parent, &name, SpanKind::Server, trace.time_ns, attributes(attrs))];
     for TraceStep { name, peer, time_ns } in trace.steps {
-        let kind = if peer.is_some() { CLIENT } else { INTERNAL };
-        let attrs = peer.into_iter().map(|peer| ("quoris.follower", peer)).collect();
-        spans.push(span(&id(), Some(&command), name, kind, time_ns, attrs));
+        let kind = if peer.is_some() { SpanKind::Client } else { SpanKind::Internal };
+        let attrs = attributes(peer.map(|peer| ("quoris.follower", peer)));
+        spans.push(span(&spans[0].span_id, name, kind, time_ns, attrs));
     }
     spans
 }
 
-/// Builds the body of `POST /v1/metrics`.
+/// Builds the body of `POST /v1/metrics`. Counters and histograms accumulate from `started_ns`.
 pub(super) fn metrics(
     context: &ExporterContext,
     started_ns: u64,
     nodes: impl IntoIterator<Item = (u16, Vec<Sample>)>,
-) -> Value {
-    let (start, now) = (started_ns.to_string(), ((context.unix_us)() * 1000).to_string());
-    let mut families: BTreeMap<&str, (&Metric, Vec<Value>)> = BTreeMap::new();
+) -> ExportMetricsServiceRequest {
+    let now_ns = (context.unix_us)() * 1000;
+    let mut families = BTreeMap::new();
     for (port, samples) in nodes {
         for Sample { metric, labels, value } in samples {
-            let labels = std::iter::once(("port", port.to_string())).chain(labels);
-            let mut point = point(value);
-            point["attributes"] = attributes(labels);
-            point["startTimeUnixNano"] = start.clone().into();
-            point["timeUnixNano"] = now.clone().into();
-            families.entry(metric.name).or_insert((metric, Vec::new())).1.push(point);
+            let attributes = attributes(once(("port", port.to_string())).chain(labels));
+            let (_, numbers, histograms) =
+                families.entry(metric.name).or_insert((metric, Vec::new(), Vec::new()));
+            match value {
+                Value::Number(number) => numbers.push(NumberDataPoint {
+                    attributes,
+                    start_time_unix_nano: started_ns,
+                    time_unix_nano: now_ns,
+                    value: Some(number_data_point::Value::AsDouble(number)),
+                    ..Default::default()
+                }),
+                Value::Buckets { sum, count, buckets } => histograms.push(HistogramDataPoint {
+                    attributes,
+                    start_time_unix_nano: started_ns,
+                    time_unix_nano: now_ns,
+                    count,
+                    sum: Some(sum),
+                    ..histogram_buckets(&buckets)
+                }),
+            }
         }
     }
-    let families = families.into_values().map(|(metric, points)| {
-        let (kind, data) = match metric.kind {
-            Kind::Gauge => ("gauge", json!({ "dataPoints": points })),
-            Kind::Counter => (
-                "sum",
-                json!({
-                    "dataPoints": points,
-                    "aggregationTemporality": CUMULATIVE,
-                    "isMonotonic": true,
-                }),
-            ),
+    let aggregation_temporality = AggregationTemporality::Cumulative.into();
+    let metrics = families.into_values().map(|(metric, data_points, histograms)| {
+        let data = match metric.kind {
+            Kind::Gauge => Data::Gauge(Gauge { data_points }),
+            Kind::Counter => {
+                Data::Sum(Sum { data_points, aggregation_temporality, is_monotonic: true })
+            }
             Kind::Histogram => {
-                ("histogram", json!({ "dataPoints": points, "aggregationTemporality": CUMULATIVE }))
+                Data::Histogram(Histogram { data_points: histograms, aggregation_temporality })
             }
         };
-        json!({ "name": metric.name, "description": metric.help, kind: data })
+        let (name, description) = (metric.name.to_owned(), metric.help.to_owned());
+        Metric { name, description, data: Some(data), ..Default::default() }
     });
-    envelope(context, "resourceMetrics", "scopeMetrics", "metrics", &families.collect::<Vec<_>>())
+    let (resource, scope) = origin(context);
+    let scope_metrics =
+        vec![ScopeMetrics { scope, metrics: metrics.collect(), ..Default::default() }];
+    let resource_metrics = vec![ResourceMetrics { resource, scope_metrics, ..Default::default() }];
+    ExportMetricsServiceRequest { resource_metrics }
 }
 
-fn point(value: Found) -> Value {
-    match value {
-        Found::Number(number) => json!({ "asDouble": number }),
-        Found::Buckets { sum, count, buckets } => {
-            let is_bound = |bound: f64| bound < f64::MAX;
-            let bounds: Vec<f64> =
-                buckets.iter().map(|(bound, _)| *bound).filter(|bound| is_bound(*bound)).collect();
-            let within = buckets.iter().filter(|(bound, _)| is_bound(*bound)).map(|(_, n)| *n);
-            let beyond: u64 =
-                buckets.iter().filter(|(bound, _)| !is_bound(*bound)).map(|(_, n)| *n).sum();
-            let counts: Vec<String> =
-                within.chain([beyond]).map(|count| count.to_string()).collect();
-            json!({
-                "count": count.to_string(),
-                "sum": sum,
-                "bucketCounts": counts,
-                "explicitBounds": bounds,
-            })
-        }
-    }
+/// Converts pairs of upper bound and count. OTLP always has a last bucket without a bound.
+fn histogram_buckets(buckets: &[(f64, u64)]) -> HistogramDataPoint {
+    let (bounded, overflow): (Vec<_>, Vec<_>) =
+        buckets.iter().copied().partition(|(bound, _)| *bound < f64::MAX);
+    let (explicit_bounds, mut bucket_counts): (Vec<f64>, Vec<u64>) = bounded.into_iter().unzip();
+    bucket_counts.push(overflow.iter().map(|(_, count)| count).sum());
+    HistogramDataPoint { bucket_counts, explicit_bounds, ..Default::default() }
 }
 
-/// Wraps `items` in the resource and scope objects that every OTLP request has.
-fn envelope(
-    context: &ExporterContext,
-    resource_key: &str,
-    within: &str,
-    items_key: &str,
-    items: &[Value],
-) -> Value {
-    let resource = attributes([
-        ("service.name", "quoris".to_owned()),
-        ("service.version", context.version.to_owned()),
+/// Returns the resource and the scope that every request carries.
+fn origin(context: &ExporterContext) -> (Option<Resource>, Option<InstrumentationScope>) {
+    let (name, version) = ("quoris".to_owned(), context.version.to_owned());
+    let attributes = attributes([
+        ("service.name", name.clone()),
+        ("service.version", version.clone()),
         ("service.instance.id", context.instance.clone()),
     ]);
-    let scope = json!({ "name": "quoris", "version": context.version });
-    json!({
-        resource_key: [{
-            "resource": { "attributes": resource },
-            within: [{ "scope": scope, items_key: items }],
-        }],
-    })
+    let scope = InstrumentationScope { name, version, ..Default::default() };
+    (Some(Resource { attributes, ..Default::default() }), Some(scope))
 }
 
-fn attributes<I: IntoIterator<Item = (&'static str, String)>>(attrs: I) -> Value {
-    let attr = |(name, value)| json!({ "key": name, "value": { "stringValue": value } });
-    Value::Array(attrs.into_iter().map(attr).collect())
+fn attributes(pairs: impl IntoIterator<Item = (&'static str, String)>) -> Vec<KeyValue> {
+    let attribute = |(key, value): (&str, String)| KeyValue {
+        key: key.to_owned(),
+        value: Some(string(value)),
+        ..Default::default()
+    };
+    pairs.into_iter().map(attribute).collect()
 }
 
-fn hex(bytes: &[u8]) -> String {
-    let mut text = String::with_capacity(2 * bytes.len());
-    for byte in bytes {
-        write!(text, "{byte:02x}").expect("writing to a String cannot fail");
-    }
-    text
+fn string(text: String) -> AnyValue {
+    AnyValue { value: Some(any_value::Value::StringValue(text)) }
 }
 
 #[cfg(test)]
@@ -189,7 +185,7 @@ mod tests {
 
     use super::*;
 
-    fn origin() -> ExporterContext {
+    fn context() -> ExporterContext {
         ExporterContext {
             version: "1.2.3",
             instance: "here:7000".to_owned(),
@@ -210,23 +206,20 @@ mod tests {
             time_ns: (1, 4),
             steps: vec![step],
         };
-        let body = traces(&origin(), vec![trace]);
-        let spans = &body["resourceSpans"][0]["scopeSpans"][0]["spans"];
-        assert_eq!(spans[0]["name"], "CONFIG GET");
-        assert_eq!(spans[0]["traceId"], "01".repeat(16));
-        assert_eq!(spans[0]["parentSpanId"], "02".repeat(8));
-        assert_eq!(spans[1]["parentSpanId"], spans[0]["spanId"]);
-        assert_eq!(spans[1]["traceId"], spans[0]["traceId"]);
-        assert_eq!(spans[1]["endTimeUnixNano"], "3");
+        let request = traces(&context(), vec![trace]);
+        let spans = &request.resource_spans[0].scope_spans[0].spans;
+        assert_eq!(spans[0].name, "CONFIG GET");
+        assert_eq!(spans[0].trace_id, [1; 16]);
+        assert_eq!(spans[0].parent_span_id, [2; 8]);
+        assert_eq!(spans[1].parent_span_id, spans[0].span_id);
+        assert_eq!(spans[1].trace_id, spans[0].trace_id);
+        assert_eq!(spans[1].end_time_unix_nano, 3);
     }
 
     #[test]
     fn overflow_bucket_has_no_explicit_bound() {
-        let buckets = vec![(1.0, 2), (2.0, 0), (f64::MAX, 1)];
-        let point = point(Found::Buckets { sum: 9.5, count: 3, buckets });
-        let expected = json!({
-            "count": "3", "sum": 9.5, "bucketCounts": ["2", "0", "1"], "explicitBounds": [1.0, 2.0],
-        });
-        assert_eq!(point, expected);
+        let point = histogram_buckets(&[(1.0, 2), (2.0, 0), (f64::MAX, 1)]);
+        assert_eq!(point.bucket_counts, [2, 0, 1]);
+        assert_eq!(point.explicit_bounds, [1.0, 2.0]);
     }
 }

@@ -27,9 +27,30 @@ const DIRECTIVES: &[Directive] = &[
         "otlp-endpoint",
         "",
         "URL of the OpenTelemetry collector that receives metrics, logs and traces over \
-         OTLP/HTTP, such as `http://localhost:4318`. Empty disables the export.",
+         OTLP/HTTP, such as `http://localhost:4318` or `https://example.com/otlp`. Empty \
+         disables the export.",
     )
     .checked(checks::otlp_endpoint)
+    .immutable(),
+    text(
+        "otlp-ca-cert-file",
+        "",
+        "CA bundle used to verify an `https://` collector; empty for the system trust store.",
+    )
+    .immutable(),
+    text(
+        "otlp-headers",
+        "",
+        "HTTP headers for the collector, such as an API key, in the form `key=value,key=value`. \
+         Values may be percent-encoded.",
+    )
+    .sensitive()
+    .immutable(),
+    text(
+        "otlp-headers-file",
+        "",
+        "File that contains the value of `otlp-headers` on a single line.",
+    )
     .immutable(),
     integer(
         "otlp-trace-one-in",

@@ -93,6 +93,10 @@ fn errors_report_location_and_cause() {
         ),
         ("protected-mode 1", "quoris.conf:1: protected-mode: argument must be 'yes' or 'no'"),
         ("requirepass \"a", "quoris.conf:1: unbalanced quotes"),
+        (
+            "otlp-endpoint https://user:key@example.com:443",
+            "quoris.conf:1: otlp-endpoint: argument must be a URL like http://localhost:4318 or https://example.com/otlp",
+        ),
         ("save 900", "quoris.conf:1: save: Invalid save parameters"),
         (
             "tls-protocols \"TLSv1.1 TLSv1.2\"",

@@ -45,7 +45,7 @@ fn only_summaries_end_with_a_period() {
 #[test]
 fn secret_directives_are_marked_sensitive() {
     for directive in &DIRECTIVES {
-        let named_so = ["pass", "masterauth", "masteruser", "seed"].iter().any(|part| {
+        let named_so = ["pass", "masterauth", "masteruser", "seed", "headers"].iter().any(|part| {
             directive.name.contains(part) && matches!(directive.kind, Kind::Text { .. })
         });
         let named_so = named_so && !directive.name.ends_with("-file");
