@@ -15,6 +15,7 @@ use std::{
 
 use futures::future::join_all;
 use quoris_resp::Reply;
+use quoris_types::CRC64;
 use serde_json::json;
 use tokio::time::{Instant, sleep};
 
@@ -25,7 +26,7 @@ use crate::{
     diagnostics::{self, ClusterStatus},
     endpoint::Endpoint,
     failure::{CliResult, Failure},
-    manifest::{CONFIG_NAME, CRC64, Manifest, ShardFile, checksum_error, create_private},
+    manifest::{CONFIG_NAME, Manifest, ShardFile, checksum_error, create_private},
     output::{eprint_line, print_line},
     ownership::{Source, resolve},
     pitr,

@@ -8,7 +8,7 @@ use std::{
     path::Path,
 };
 
-use crc::{CRC_64_REDIS, Crc, Table};
+use quoris_types::CRC64;
 use serde::{Deserialize, Serialize};
 
 use crate::{
@@ -23,9 +23,6 @@ pub const CONFIG_NAME: &str = "config.txt";
 
 /// Format 1 has no users or settings, and its slots are those of the topology before the snapshots.
 pub const FORMAT: u32 = 2;
-
-/// The checksum algorithm of RDB files.
-pub static CRC64: Crc<u64, Table<16>> = Crc::<u64, Table<16>>::new(&CRC_64_REDIS);
 
 const CHECKSUM_BYTES: u64 = 8;
 const CHUNK_BYTES: usize = 1 << 20;

@@ -14,7 +14,7 @@
 use std::collections::BTreeSet;
 use std::rc::Rc;
 
-use crate::view::{SLOT_COUNT, SlotRange};
+use crate::view::{SLOT_COUNT, SlotRange, parse_range};
 
 /// One attempt of a migration job: `<job> <number>`.
 type Attempt = Rc<str>;
@@ -82,9 +82,8 @@ impl SlotHistory {
                 _ => return None,
             }
             for range in words {
-                let (first, last) = range.split_once('-').unwrap_or((range, range));
-                let (first, last): (usize, usize) = (first.parse().ok()?, last.parse().ok()?);
-                for slot in self.slots.get_mut(first..=last)? {
+                let (first, last) = parse_range(range)?;
+                for slot in self.slots.get_mut(usize::from(first)..=usize::from(last))? {
                     *slot = match (name, &*slot) {
                         ("served", SlotState::Served(_))
                         | ("staged" | "dropped", SlotState::HandedOver { .. }) => continue,

@@ -56,8 +56,11 @@ pub fn describe(plan: &Plan) -> String {
         .iter()
         .enumerate()
         .map(|(index, shard)| {
-            let slots: Vec<_> =
-                shard.slots.iter().map(|range| (range.start().get(), range.end().get())).collect();
+            let slots: Vec<_> = shard
+                .slots
+                .iter()
+                .map(|range| (range.start().number(), range.end().number()))
+                .collect();
             let (leader, followers) = shard.members.split_first().expect("no shard is empty");
             let followers: Vec<String> = followers.iter().map(address).collect();
             let number = (index + 1).to_string();

@@ -10,7 +10,7 @@ use std::{
 };
 
 use quoris_resp::{Reply, encode_command};
-use quoris_topology::key_slot;
+use quoris_types::Slot;
 use serde_json::json;
 use tokio::time::{Instant, sleep};
 
@@ -234,7 +234,7 @@ impl<'a> Filter<'a> {
     }
 
     fn target(&self, db: u16, key: &[u8]) -> Option<(u16, Vec<u8>)> {
-        self.wanted.target(db, key).filter(|_| self.slots[usize::from(key_slot(key).get())])
+        self.wanted.target(db, key).filter(|_| self.slots[Slot::of_key(key).index()])
     }
 }
 

@@ -13,7 +13,7 @@ use std::{
 
 use futures::future::join_all;
 use quoris_resp::{Reply, encode_command};
-use quoris_topology::key_slot;
+use quoris_types::Slot;
 use tokio::time::{Instant, sleep};
 
 use crate::{
@@ -74,7 +74,7 @@ pub struct Request {
 impl Request {
     /// Creates a request that is routed by `key`.
     pub fn for_key(key: &[u8], db: u16, args: &[&[u8]]) -> Request {
-        let slot = key_slot(key).get();
+        let slot = Slot::of_key(key).number();
         match args {
             [b"RESTORE", _, _, payload, ..] if payload.len() > CHUNK_BYTES => {
                 let large_restore = args.iter().map(|word| word.to_vec()).collect();
@@ -287,8 +287,9 @@ impl Writer {
 /// The name of the temporary hash for `key`: in the same slot, and the same in every run.
 fn chunks_key(key: &[u8]) -> Vec<u8> {
     let mut tags = (0..u32::MAX).map(|number| number.to_string());
-    let slot = key_slot(key);
-    let tag = tags.find(|tag| key_slot(tag.as_bytes()) == slot).expect("numbers reach every slot");
+    let slot = Slot::of_key(key);
+    let tag =
+        tags.find(|tag| Slot::of_key(tag.as_bytes()) == slot).expect("numbers reach every slot");
     format!("quoris-restore:{{{tag}}}:{}", crc64_hex(key)).into_bytes()
 }
 

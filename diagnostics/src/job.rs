@@ -148,12 +148,7 @@ pub fn parse_jobs(reply: &Reply) -> Result<Vec<Job>, MalformedReply> {
 
 /// Parses slot ranges such as `0-100 200-300 7`.
 fn parse_slots(text: &str) -> Option<Vec<SlotRange>> {
-    let range = |word: &str| {
-        let (first, last) = word.split_once('-').unwrap_or((word, word));
-        let range: SlotRange = (first.parse().ok()?, last.parse().ok()?);
-        (range.0 <= range.1 && range.1 < quoris_topology::SLOT_COUNT).then_some(range)
-    };
-    text.split_whitespace().map(range).collect()
+    text.split_whitespace().map(crate::view::parse_range).collect()
 }
 
 #[cfg(any(test, feature = "fixture"))]

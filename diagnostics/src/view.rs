@@ -12,8 +12,7 @@ use crate::{
     reply::ReplyExt,
 };
 
-/// The number of hash slots, as a `usize` for indexing.
-pub const SLOT_COUNT: usize = quoris_topology::SLOT_COUNT as usize;
+pub use quoris_topology::SLOT_COUNT;
 
 /// An inclusive range of slots.
 pub type SlotRange = (u16, u16);
@@ -152,6 +151,12 @@ impl View {
         };
         comparable(self) == comparable(other)
     }
+}
+
+/// Parses `first-last` or a single slot.
+pub fn parse_range(text: &str) -> Option<SlotRange> {
+    let range: quoris_topology::SlotRange = text.parse().ok()?;
+    Some((range.start().number(), range.end().number()))
 }
 
 /// Merges ascending slots into ranges.

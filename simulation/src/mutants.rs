@@ -53,7 +53,7 @@ const MUTANTS: &[Mutant] = &[
         profile: "moves",
         file: "node/shard/src/migration/source.rs",
         original: "self.propose_step(Step::Move {",
-        replacement: "self.shard.transition_slots(SlotTransition::Drop, (job.id, active.attempt), &slots_of(job)).await;
+        replacement: "self.shard.transition_slots(SlotTransition::Drop, (job.id, active.attempt), &job.slots().collect()).await;
             self.propose_step(Step::Move {",
     },
     Mutant {

@@ -13,7 +13,7 @@ use serde_json::Value;
 type Graph = BTreeMap<String, BTreeSet<String>>;
 
 /// The crates that must be deterministic.
-const PURE: [&str; 3] = ["quoris-resp", "quoris-engine", "quoris-topology"];
+const PURE: [&str; 4] = ["quoris-types", "quoris-resp", "quoris-engine", "quoris-topology"];
 
 /// Dependencies that provide clocks, files, sockets, threads or randomness.
 const IMPURE_DEPENDENCIES: [&str; 16] = [

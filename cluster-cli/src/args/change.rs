@@ -301,11 +301,7 @@ impl FromStr for SlotList {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let range = |part: &str| {
-            let (first, last) = part.split_once('-').unwrap_or((part, part));
-            let range: SlotRange = (first.trim().parse().ok()?, last.trim().parse().ok()?);
-            (range.0 <= range.1 && range.1 < quoris_topology::SLOT_COUNT).then_some(range)
-        };
+        let range = |part: &str| crate::view::parse_range(part.trim());
         let ranges: Option<Vec<SlotRange>> = text.split(',').map(range).collect();
         ranges
             .map(Self)

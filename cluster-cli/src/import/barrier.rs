@@ -2,7 +2,7 @@
 
 use std::{rc::Rc, time::Duration};
 
-use quoris_topology::key_slot;
+use quoris_types::Slot;
 use tokio::time::{Instant, sleep};
 
 use super::{
@@ -127,5 +127,5 @@ async fn reach_end(source: &Source, deadline: Instant) -> CliResult<Attempt> {
 fn key_of(source: &Source) -> String {
     let slots = source.slots.borrow();
     let mut keys = (0..1_000_000).map(|number| number.to_string());
-    keys.find(|key| slots.contains(&key_slot(key.as_bytes()).get())).unwrap_or_default()
+    keys.find(|key| slots.contains(&Slot::of_key(key.as_bytes()).number())).unwrap_or_default()
 }

@@ -10,7 +10,7 @@ use std::{
 };
 
 use quoris_resp::Reply;
-use quoris_topology::key_slot;
+use quoris_types::Slot;
 use tokio::time::{Instant, timeout};
 
 use super::{
@@ -454,7 +454,7 @@ impl<'a> Copier<'a> {
         let (name, mut seen) = (source.endpoint(), 0);
         while let Some(mut keys) = scan.next().await? {
             seen += keys.len() as u64;
-            keys.retain(|(_, key)| slots.contains(&key_slot(key).get()));
+            keys.retain(|(_, key)| slots.contains(&Slot::of_key(key).number()));
             self.keys += self.copy(keys).await? as u64;
             let tenths = (seen * 10).checked_div(scan.total).unwrap_or(10).min(10);
             self.progress.step(format!("{name}: {} % of the keys", tenths * 10));
@@ -465,7 +465,7 @@ impl<'a> Copier<'a> {
     /// Finds copies at the target whose originals, in some slots of the source, are gone. Returns false if
     /// the target has resharded meanwhile, so that a key may have been missed.
     async fn sweep(&mut self, slots: &Slots) -> CliResult<bool> {
-        let is_affected = |(_, key): &DbKey| slots.contains(&key_slot(key).get());
+        let is_affected = |(_, key): &DbKey| slots.contains(&Slot::of_key(key).number());
         if slots.is_empty() {
             return Ok(true);
         }

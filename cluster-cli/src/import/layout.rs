@@ -15,7 +15,7 @@ use crate::{
     endpoint::{Endpoint, Identity},
     failure::{CliResult, Failure},
     login::Credentials,
-    view::{SLOT_COUNT, SlotRange, format_slots, to_ranges},
+    view::{SLOT_COUNT, SlotRange, format_slots, parse_range, to_ranges},
 };
 
 /// A set of hash slots.
@@ -298,7 +298,7 @@ fn parse_cluster_nodes(server: &mut Server, nodes: &str, slots: &Reply) {
         let words: Vec<&str> = line.split(' ').collect();
         let [node, address, flags, _, _, _, _, _, slots @ ..] = &words[..] else { continue };
         let has = |flag| flags.split(',').any(|it| it == flag);
-        let ranges: Vec<SlotRange> = slots.iter().filter_map(|word| slot_range(word)).collect();
+        let ranges: Vec<SlotRange> = slots.iter().filter_map(|word| parse_range(word)).collect();
         server.assigned.extend(&ranges);
         if has("myself") {
             server.slots = ranges;
@@ -319,11 +319,4 @@ fn parse_cluster_nodes(server: &mut Server, nodes: &str, slots: &Reply) {
             server.peers.insert((*node).to_owned(), endpoint);
         }
     }
-}
-
-/// Parses `first-last` or a single slot.
-fn slot_range(word: &str) -> Option<SlotRange> {
-    let (first, last) = word.split_once('-').unwrap_or((word, word));
-    let range = (first.parse().ok()?, last.parse().ok()?);
-    (range.1 <= ALL_SLOTS.1).then_some(range)
 }

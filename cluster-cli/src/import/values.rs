@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, rc::Rc};
 
 use quoris_resp::{Reply, encode_command};
-use quoris_topology::key_slot;
+use quoris_types::Slot;
 use tokio::task::JoinHandle;
 
 use super::{
@@ -190,7 +190,7 @@ impl Copier<'_> {
     ) -> CliResult<BTreeMap<&'k DbKey, Value>> {
         let mut groups: BTreeMap<_, Vec<&DbKey>> = BTreeMap::new();
         for named in keys {
-            let owner = self.owners[usize::from(key_slot(&named.1).get())].clone();
+            let owner = self.owners[Slot::of_key(&named.1).index()].clone();
             groups.entry((owner, named.0)).or_default().push(named);
         }
         let mut values = BTreeMap::new();
@@ -275,7 +275,7 @@ impl Copier<'_> {
         (db, key): &DbKey,
         payload: &mut Vec<u8>,
     ) -> CliResult<Vec<Request>> {
-        let owner = self.owners[usize::from(key_slot(&origin.1).get())].as_deref();
+        let owner = self.owners[Slot::of_key(&origin.1).index()].as_deref();
         let reader = owner
             .and_then(|owner| self.readers.get_mut(owner))
             .expect("the key was just read from this owner");

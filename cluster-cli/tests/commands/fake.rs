@@ -316,7 +316,7 @@ impl State {
     fn shards(&self, id: NodeId) -> String {
         let Some(plan) = self.plans.get(&id) else {
             let all =
-                [SlotRange::new(0, Slot::new(16383).expect("a slot").get()).expect("a range")];
+                [SlotRange::new(0, Slot::new(16383).expect("a slot").number()).expect("a range")];
             return format!("*1\r\n{}", shard("", &all, &[(id, self.ports[&id], true)]));
         };
         let shards = plan.shards.iter().map(|planned| {
@@ -353,7 +353,7 @@ fn map(fields: &[(&str, String)]) -> String {
 }
 
 fn shard(id: &str, slots: &[SlotRange], members: &[(NodeId, u16, bool)]) -> String {
-    let bounds = slots.iter().flat_map(|range| [range.start().get(), range.end().get()]);
+    let bounds = slots.iter().flat_map(|range| [range.start().number(), range.end().number()]);
     let bounds = bounds.map(|bound| format!(":{bound}\r\n")).collect::<Vec<_>>().concat();
     let node = |(id, port, leads): &(NodeId, u16, bool)| {
         let role = if *leads { "master" } else { "replica" };

@@ -96,10 +96,10 @@ pub fn transfer_slots(plan: &mut Plan, job: &FakeJob) {
             .iter()
             .flat_map(|range| range.slots())
             .filter(|slot| !moves(*slot))
-            .map(Slot::get)
+            .map(Slot::number)
             .collect();
         if shard.id == job.to {
-            slots.extend(job.slots.iter().flat_map(|range| range.slots()).map(Slot::get));
+            slots.extend(job.slots.iter().flat_map(|range| range.slots()).map(Slot::number));
             slots.sort_unstable();
         }
         let runs = slots.chunk_by(|one, next| one + 1 == *next);

@@ -8,7 +8,7 @@ use quoris_consensus::{GroupHandle, IntegrityEvent};
 use quoris_env::event_log::{Event, EventNode};
 use quoris_topology::format::Liveness;
 use quoris_topology::migration::Phase;
-use quoris_topology::{Migration, NodeId, SLOT_COUNT, ShardId, Slot, Topology};
+use quoris_topology::{Migration, NodeId, ShardId, Slot, Topology};
 use tokio::time::Instant;
 
 use super::Cluster;
@@ -142,11 +142,10 @@ fn migration_event(before: &Topology, job: &Migration) -> Option<Event> {
 /// Groups the slots whose owner has changed by their new owner, in ascending order.
 fn moved_slots(before: &Topology, now: &Topology) -> BTreeMap<Option<ShardId>, Vec<u16>> {
     let mut moved = BTreeMap::<_, Vec<u16>>::new();
-    for number in 0..SLOT_COUNT {
-        let slot = Slot::new(number).expect("the number is below SLOT_COUNT");
+    for slot in Slot::all() {
         let owner = |topology: &Topology| topology.shard_of(slot).map(|shard| shard.id);
         if owner(before) != owner(now) {
-            moved.entry(owner(now)).or_default().push(number);
+            moved.entry(owner(now)).or_default().push(slot.number());
         }
     }
     moved

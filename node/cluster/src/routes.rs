@@ -26,7 +26,7 @@ impl Cluster {
     /// Caches whether the cluster is down because `cluster-require-full-coverage` is set and a slot
     /// has no owner. Counting slots is too slow to do per request.
     pub(super) fn update_coverage(&self) {
-        let is_complete = self.topology.borrow().assigned_slot_count() == SLOT_COUNT;
+        let is_complete = usize::from(self.topology.borrow().assigned_slot_count()) == SLOT_COUNT;
         self.is_down.set(self.options().require_full_coverage && !is_complete);
     }
 

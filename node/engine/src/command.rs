@@ -8,10 +8,10 @@ use core::fmt::Write as _;
 use core::ops::Range;
 
 use quoris_resp::{Span, Writer};
+use quoris_types::Slot;
 
 use crate::context::{ReadCx, WriteCx};
 use crate::error::{CommandError, Result};
-use crate::slot::Slot;
 use crate::spec::{BeginSearch, Categories, FindKeys, Flags, Group, KeyAccess, Spec};
 
 /// Handler of a read-only command.

@@ -15,9 +15,10 @@ use core::hash::Hasher as _;
 
 use siphasher::sip128::{Hasher128 as _, SipHasher13};
 
+use quoris_types::Slot;
+
 use crate::engine::Engine;
 use crate::keyspace::Entry;
-use crate::slot::Slot;
 use crate::snapshot::save_entry;
 
 impl Engine {

@@ -47,7 +47,7 @@ impl Engine {
 
     /// Returns the sum of all slot digests. Unlike [`Engine::digest`], it covers only the keys.
     pub fn content_digest(&self) -> u128 {
-        let slots = (0..crate::SLOT_COUNT as u16).filter_map(crate::Slot::new);
+        let slots = crate::Slot::all();
         slots.fold(0, |sum, slot| sum.wrapping_add(self.slot_digest(slot)))
     }
 }

@@ -5,7 +5,7 @@ mod support;
 use proptest::prelude::*;
 use quoris_engine::slots::SlotSet;
 use quoris_engine::snapshot::{Loader, RdbToCommands};
-use quoris_engine::{Engine, Rng, SLOT_COUNT, Slot, SlotState, WorkBudget};
+use quoris_engine::{Engine, Rng, Slot, SlotState, WorkBudget};
 use support::generate::{commands, request};
 use support::reply::Reply;
 use support::session::Session;
@@ -195,7 +195,7 @@ impl Migration {
     }
 
     fn compare(&mut self) {
-        for slot in (0..SLOT_COUNT as u16).filter_map(Slot::new) {
+        for slot in Slot::all() {
             let (here, there) = if self.slots.contains(slot) {
                 (&self.target, &self.source)
             } else {
@@ -475,7 +475,7 @@ fn dropped_slots_are_purged_in_bounded_steps() {
         run_line(&mut session, &format!("SET {{tag}}{n} value EX 100"));
         run_line(&mut session, &format!("SET {n} value"));
     }
-    let all: SlotSet = (0..SLOT_COUNT as u16).filter_map(Slot::new).collect();
+    let all: SlotSet = Slot::all().collect();
     assert_eq!(change(&mut session, "seal", 1, &all), "OK");
     assert_eq!(change(&mut session, "drop", 1, &all), "OK");
     let (mut steps, mut longest) = (0, 0);

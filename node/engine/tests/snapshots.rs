@@ -4,7 +4,7 @@ mod support;
 
 use proptest::prelude::*;
 use quoris_engine::snapshot::{Loader, RdbToCommands};
-use quoris_engine::{Engine, Interests, RdbError, Rng, SLOT_COUNT, Slot};
+use quoris_engine::{Engine, Interests, RdbError, Rng, Slot};
 use support::generate::{commands, request};
 use support::session::Session;
 
@@ -202,7 +202,7 @@ fn unpacked_requests_reproduce_snapshot() {
     let mut applying = copy.engine.begin(session.engine.last_stamp(), Interests::default());
     applying.run_payload(&requests).expect("known commands");
     applying.finish();
-    for slot in (0..SLOT_COUNT).filter_map(|slot| Slot::new(slot as u16)) {
+    for slot in Slot::all() {
         let digests = (copy.engine.slot_digest(slot), session.engine.slot_digest(slot));
         assert_eq!(digests.0, digests.1, "{slot:?}");
     }

@@ -74,15 +74,6 @@ fn compare(session: &mut Session, oracle: &mut Oracle, seed: u64) {
     }
 }
 
-/// The payload checksum: reflected CRC-64/Jones.
-fn crc64(bytes: &[u8]) -> u64 {
-    bytes.iter().fold(0, |crc, byte| {
-        (0..8).fold(crc ^ u64::from(*byte), |crc: u64, _| {
-            crc >> 1 ^ if crc & 1 == 1 { 0x95ac_9329_ac4b_c9b5 } else { 0 }
-        })
-    })
-}
-
 /// Converts a Quoris payload to the Redis 7.0 format.
 fn for_7_0(payload: &[u8]) -> Vec<u8> {
     let mut bytes = payload[..payload.len() - 10].to_vec();
@@ -96,7 +87,7 @@ fn for_7_0(payload: &[u8]) -> Vec<u8> {
         }
     }
     bytes.extend_from_slice(&10_u16.to_le_bytes());
-    let checksum = crc64(&bytes);
+    let checksum = quoris_types::CRC64.checksum(&bytes);
     bytes.extend_from_slice(&checksum.to_le_bytes());
     bytes
 }

@@ -7,7 +7,7 @@ use std::rc::Rc;
 use quoris_cluster::{Cluster, Identity};
 use quoris_config::{AppendFsync, Config};
 use quoris_consensus::{GroupHandle, Transport};
-use quoris_engine::{Interests, ReadParams};
+use quoris_engine::{Interests, ReadParams, SlotSet};
 use quoris_env::event_log::EventLog;
 use quoris_env::{Clock, Entropy, Env, Exit, Stop};
 use quoris_resp::{Limits, Writer};
@@ -29,7 +29,7 @@ use crate::parking::ParkedClients;
 use crate::psync::PsyncState;
 use crate::pubsub::{Hub, Kind, Publisher, Relay};
 use crate::registry::{CommandEntry, Registry, Renamed};
-use crate::routes::{Routes, SlotSet};
+use crate::routes::Routes;
 use crate::scripts::Scripts;
 use crate::session::Session;
 use crate::sessions::Sessions;
@@ -156,8 +156,8 @@ impl Gateway {
             stop,
             stats,
             read_seed: Cell::new(env.entropy.next_u64()),
-            assigned_slots: RefCell::new(SlotSet::owned(&*routes)),
-            owned_slots: RefCell::new(SlotSet::owned(&*routes)),
+            assigned_slots: RefCell::new(routes.owned_slots()),
+            owned_slots: RefCell::new(routes.owned_slots()),
             is_single_shard: Cell::new(routes.is_single_shard()),
             is_leader_confirmed: Cell::new(false),
             routes: RefCell::new(routes),
@@ -254,7 +254,7 @@ impl Gateway {
 
     /// Installs new routing after a topology change and retries parked requests.
     pub fn set_routes(&self, routes: Rc<dyn Routes>) {
-        *self.assigned_slots.borrow_mut() = SlotSet::owned(&*routes);
+        *self.assigned_slots.borrow_mut() = routes.owned_slots();
         self.is_single_shard.set(routes.is_single_shard());
         *self.routes.borrow_mut() = routes;
         self.pubsub.drop_moved(self);
@@ -265,7 +265,8 @@ impl Gateway {
     /// Recomputes the slots that both the topology and the shard's log assign to this shard. Then
     /// retries parked requests and redirects blocked clients.
     pub(crate) fn refresh_owned_slots(&self) {
-        let owned = self.assigned_slots.borrow().filtered(|slot| self.shard.serves(slot));
+        let owned =
+            self.assigned_slots.borrow().iter().filter(|slot| self.shard.serves(*slot)).collect();
         *self.owned_slots.borrow_mut() = owned;
         self.parked.resume_leaderless();
         self.redirect_waiters();

@@ -36,8 +36,9 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use quoris_types::CRC64;
 
-use self::format::{CRC64, Layout};
+use self::format::Layout;
 pub use self::partial::PartialSnapshot;
 pub use self::preamble::Preamble;
 pub use self::writer::SnapshotWriter;

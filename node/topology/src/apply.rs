@@ -8,6 +8,8 @@ use alloc::string::ToString;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
+use quoris_types::{SLOT_COUNT, Slot, SlotRange, SlotSet};
+
 use crate::change::{Change, ChangeError, ChangeOutcome};
 use crate::departure::Departure;
 use crate::functions::Functions;
@@ -15,7 +17,7 @@ use crate::id::{Epoch, JobId, NodeId, ShardId, Term};
 use crate::migration::{Migration, MigrationSpec, Phase, Side, Step};
 use crate::node::{Address, Node};
 use crate::plan::{Plan, SHARD_MEMBERS_MAX, check_voters, revise_voters};
-use crate::slot::{SLOT_COUNT, Slot, SlotMap, SlotRange, to_ranges};
+use crate::slot_map::SlotMap;
 use crate::topology::{FINISHED_JOBS_MAX, Shard, Topology};
 use crate::users::{USERS_BYTES_MAX, UserChange, Users};
 
@@ -136,7 +138,7 @@ impl Topology {
         if self.shard(id).is_some() {
             return Err(ChangeError::ShardExists(id));
         }
-        if self.shards.len() >= usize::from(SLOT_COUNT) {
+        if self.shards.len() >= SLOT_COUNT {
             return Err(ChangeError::TooManyShards);
         }
         let config_epoch = self.epoch.next();
@@ -306,7 +308,7 @@ impl Topology {
 
     fn start_migration(&mut self, spec: &MigrationSpec, at_ms: u64) -> Result<(), ChangeError> {
         let &MigrationSpec { id, slots: ref ranges, from, to } = spec;
-        let slots = to_ranges(expand_ranges(ranges)?);
+        let slots = expand_ranges(ranges)?.collect::<SlotSet>().ranges().collect::<Vec<_>>();
         let mut known = self.migrations.iter().chain(&self.finished);
         if let Some(job) = known.find(|job| job.id == id) {
             let same = (job.from, job.to, &job.slots) == (from, to, &slots);
@@ -456,7 +458,7 @@ fn expand_ranges(ranges: &[SlotRange]) -> Result<impl Iterator<Item = Slot>, Cha
     let slot_count: u64 = ranges.iter().map(|range| u64::from(range.slot_count())).sum();
     match slot_count {
         0 => Err(ChangeError::NoSlots),
-        count if count > u64::from(SLOT_COUNT) => Err(ChangeError::DuplicateSlots),
+        count if count > SLOT_COUNT as u64 => Err(ChangeError::DuplicateSlots),
         _ => Ok(ranges.iter().flat_map(|range| range.slots())),
     }
 }

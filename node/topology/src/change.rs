@@ -5,6 +5,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use core::fmt;
 
+use quoris_types::{Slot, SlotRange};
 use serde::{Deserialize, Serialize};
 
 use crate::functions::Functions;
@@ -12,7 +13,6 @@ use crate::id::{Epoch, JobId, NodeId, ShardId, Term};
 use crate::migration::{InvalidTransition, MigrationSpec, Side, Step};
 use crate::node::{Address, AddressError, Node};
 use crate::plan::Plan;
-use crate::slot::{Slot, SlotRange};
 use crate::users::{USERS_BYTES_MAX, UserChange};
 
 /// One entry of the topology group's log.

@@ -27,6 +27,7 @@ use alloc::vec::Vec;
 use alloc::{format, vec};
 use core::fmt;
 
+use quoris_types::{SLOT_COUNT, SlotRange};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
@@ -36,7 +37,7 @@ use crate::functions::Functions;
 use crate::id::{ClusterId, Epoch, NodeId};
 use crate::migration::Migration;
 use crate::node::Node;
-use crate::slot::{SLOT_COUNT, SlotMap, SlotRange};
+use crate::slot_map::SlotMap;
 use crate::topology::{FINISHED_JOBS_MAX, Shard, Topology};
 use crate::users::Users;
 
@@ -189,7 +190,7 @@ impl Topology {
     /// Returns an error if the input cannot be decoded or the topology violates an invariant.
     pub fn restore(bytes: &[u8]) -> Result<Self, DecodeError> {
         let record: TopologySnapshot = decode(bytes, SNAPSHOT_BYTES_MAX)?;
-        if record.shards.len() > usize::from(SLOT_COUNT) {
+        if record.shards.len() > SLOT_COUNT {
             return Err(DecodeError::Inconsistent("there are more shards than slots"));
         }
         let topology = Self {

@@ -51,10 +51,10 @@
 //! # Example
 //!
 //! ```
-//! use quoris_topology::key_slot;
+//! use quoris_topology::even_slots;
 //!
-//! // Keys with the same hash tag map to the same slot.
-//! assert_eq!(key_slot(b"{user:1}:name"), key_slot(b"{user:1}:email"));
+//! // A new cluster divides the slots evenly among its shards.
+//! assert_eq!(even_slots(3)[0].to_string(), "0-5460");
 //! ```
 
 #![no_std]
@@ -75,7 +75,7 @@ pub mod migration;
 mod node;
 mod plan;
 mod routing;
-mod slot;
+mod slot_map;
 #[cfg(test)]
 mod tests;
 mod text;
@@ -96,8 +96,8 @@ pub use plan::{
     Invitee, Plan, PlanError, PlanKey, PlanOptions, PlanWarning, PlannedShard, SHARD_MEMBERS_MAX,
     Secret, TOPOLOGY_VOTERS_MAX, choose_voters, even_slots, revise_voters,
 };
+pub use quoris_types::{InvalidSlot, SLOT_COUNT, Slot, SlotRange};
 pub use routing::{Down, Moved, Route, Routing};
-pub use slot::{InvalidSlot, SLOT_COUNT, Slot, SlotRange, key_slot};
 pub use text::ByteString;
 pub use topology::{FINISHED_JOBS_MAX, Shard, Topology};
 pub use users::{REMOVED_USERS_MAX, USERS_BYTES_MAX, UserChange, Users};

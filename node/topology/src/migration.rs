@@ -46,10 +46,10 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use core::{fmt, mem};
 
+use quoris_types::{Slot, SlotRange};
 use serde::{Deserialize, Serialize};
 
 use crate::id::{JobId, ShardId};
-use crate::slot::{Slot, SlotRange};
 
 /// Longer values of [`Migration::reason`] are truncated to this length.
 pub const REASON_BYTES_MAX: usize = 200;

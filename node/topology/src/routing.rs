@@ -9,10 +9,11 @@
 
 use core::fmt;
 
+use quoris_types::Slot;
+
 use crate::id::{NodeId, ShardId};
 use crate::leaders::LeaderHints;
 use crate::node::{EndpointType, Node};
-use crate::slot::Slot;
 use crate::topology::{Shard, Topology};
 
 /// The routing decision for a command.

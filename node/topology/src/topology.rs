@@ -13,6 +13,7 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
+use quoris_types::{Slot, SlotRange};
 use serde::{Deserialize, Serialize};
 
 use crate::departure::Departure;
@@ -21,7 +22,7 @@ use crate::id::{ClusterId, Epoch, JobId, NodeId, ShardId, Term};
 use crate::migration::Migration;
 use crate::node::Node;
 use crate::plan::Plan;
-use crate::slot::{Slot, SlotMap, SlotRange};
+use crate::slot_map::SlotMap;
 use crate::users::Users;
 
 /// The number of finished migration jobs kept as history.

@@ -26,7 +26,7 @@ struct Cancel;
 struct Pause;
 
 pub fn start(random: &mut Random, spec: ClusterSpec) -> Rc<dyn Fault> {
-    let [one, other] = [(); 2].map(|()| random.below(SLOT_COUNT.into()) as u16);
+    let [one, other] = [(); 2].map(|()| random.below(SLOT_COUNT as u64) as u16);
     let to = random.below(spec.shards as u64) as usize;
     Rc::new(Start { first: one.min(other), last: one.max(other), to })
 }

@@ -44,7 +44,7 @@ impl SlotOwnership {
             let mut initial = vec![false; SLOT_COUNT];
             let slots = topology.slots_of(shard.id);
             let slots = slots.iter().flat_map(|range| range.slots());
-            slots.for_each(|slot| initial[usize::from(slot.get())] = true);
+            slots.for_each(|slot| initial[slot.index()] = true);
             (shard.id.to_string(), ShardSlots { index: 0, states: SlotStates::default(), initial })
         });
         SlotOwnership { shards: shards.collect() }
@@ -73,7 +73,7 @@ impl SlotOwnership {
     }
 
     fn check(&self) -> Result<(), String> {
-        for slot in slots() {
+        for slot in Slot::all() {
             let owners = self.shards.iter().filter(|(_, known)| known.owns(slot));
             let owners: Vec<_> = owners.map(|(shard, known)| (shard, known.index)).collect();
             if owners.len() > 1 {
@@ -91,7 +91,7 @@ impl SlotOwnership {
     pub fn check_served(&self, topology: &Topology) -> Result<(), String> {
         for (shard, given) in SlotOwnership::from_topology(topology).shards {
             let serves = |slot| self.shards.get(&shard).is_some_and(|known| known.owns(slot));
-            if let Some(slot) = slots().find(|slot| given.owns(*slot) && !serves(*slot)) {
+            if let Some(slot) = Slot::all().find(|slot| given.owns(*slot) && !serves(*slot)) {
                 return Err(format!("shard {shard} does not serve its slot {}", slot.number()));
             }
         }
@@ -109,7 +109,7 @@ impl SlotOwnership {
             .map(|number| keyspace.database(number))
             .filter(|database| !database.is_empty())
             .collect();
-        for slot in slots() {
+        for slot in Slot::all() {
             let count: usize = databases.iter().map(|database| database.slot_len(slot)).sum();
             let state = known.states.state(slot);
             let is_moving = matches!(state, SlotState::Staged | SlotState::Sealed);
@@ -122,10 +122,6 @@ impl SlotOwnership {
         }
         Ok(())
     }
-}
-
-fn slots() -> impl Iterator<Item = Slot> {
-    (0..SLOT_COUNT as u16).filter_map(Slot::new)
 }
 
 #[cfg(test)]

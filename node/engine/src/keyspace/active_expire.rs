@@ -16,6 +16,7 @@
 use alloc::vec::Vec;
 
 use hashbrown::HashTable;
+use quoris_types::{SLOT_COUNT, Slot};
 
 use super::ValueRef;
 use super::database::Database;
@@ -24,7 +25,6 @@ use super::key::Key;
 use super::layout::Entry;
 use super::min_tree::MinTree;
 use super::table::SlotTable;
-use crate::slot::{SLOT_COUNT, Slot};
 use crate::work::WorkBudget;
 
 /// Number of expiry hints checked per work unit.

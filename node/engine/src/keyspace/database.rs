@@ -5,6 +5,8 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::ops::ControlFlow;
 
+use quoris_types::{SLOT_COUNT, Slot};
+
 use super::Expiry;
 use super::detached::Detached;
 use super::key::{Key, KeyHasher};
@@ -15,7 +17,6 @@ use super::table::SlotTable;
 use super::usage::AccessClock;
 use super::value::Content;
 use super::write_hooks::WriteHooks;
-use crate::slot::{SLOT_COUNT, Slot};
 use crate::slots::UnservedSlots;
 
 /// Number of slots per group. Per-group key counts make finding the nth key fast.

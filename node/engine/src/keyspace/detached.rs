@@ -8,13 +8,13 @@
 use alloc::vec::Vec;
 
 use hashbrown::HashTable;
+use quoris_types::Slot;
 
 use super::Keyspace;
 use super::database::Database;
 use super::garbage::Garbage;
 use super::key::Key;
 use super::layout::Entry;
-use crate::slot::Slot;
 use crate::slots::SlotSet;
 use crate::work::WorkBudget;
 

@@ -9,11 +9,12 @@ use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet};
 use core::ops::ControlFlow;
 
+use quoris_types::Slot;
+
 use super::Keyspace;
 use super::database::Database;
 use super::key::{Key, KeyHasher};
 use super::layout::Entry;
-use crate::slot::Slot;
 use crate::slots::SlotSet;
 
 type Keys = BTreeSet<Box<[u8]>>;

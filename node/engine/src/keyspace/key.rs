@@ -2,7 +2,7 @@
 
 use siphasher::sip::SipHasher13;
 
-use crate::slot::Slot;
+use quoris_types::Slot;
 
 /// A key of a request, hashed once.
 #[derive(Clone, Copy, Debug)]

@@ -3,10 +3,11 @@
 //! Unlike [`super::random_key`], the result may depend on table layout, because only the leader
 //! samples. Adjacent entries are taken together, since hashing has already randomized their order.
 
+use quoris_types::Slot;
+
 use super::database::Database;
 use super::layout::Entry;
 use super::table::POSITION_BITS;
-use crate::slot::Slot;
 
 /// If fewer than one key in this many has a TTL, sampling skips slots without TTLs.
 const SPARSE_TTL_RATIO: usize = 4;

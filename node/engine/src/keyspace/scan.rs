@@ -10,11 +10,12 @@
 
 use core::ops::ControlFlow;
 
+use quoris_types::{SLOT_COUNT, Slot};
+
 use super::database::Database;
 use super::key::KeyHasher;
 use super::layout::Entry;
 use super::table::POSITION_BITS;
-use crate::slot::{SLOT_COUNT, Slot};
 
 /// Number of low position bits that a cursor omits.
 const OMITTED_BITS: u32 = POSITION_BITS - 24;

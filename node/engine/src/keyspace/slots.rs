@@ -2,10 +2,11 @@
 
 use alloc::sync::Arc;
 
+use quoris_types::Slot;
+
 use super::Keyspace;
 use super::database::Database;
 use crate::error::Result;
-use crate::slot::{SLOT_COUNT, Slot};
 use crate::slots::{MigrationAttempt, SlotChange, SlotSet, SlotStates, UnservedSlots};
 
 impl Database {
@@ -82,7 +83,7 @@ impl Keyspace {
     /// Detaches all slots of a database except staged ones.
     pub(super) fn detach_visible(&mut self, db: u16) {
         let database = &mut self.databases[db as usize];
-        for slot in (0..SLOT_COUNT as u16).filter_map(Slot::new) {
+        for slot in Slot::all() {
             if !database.is_staged(slot) {
                 database.detach(slot);
             }

@@ -40,7 +40,6 @@
 //! Source: <https://github.com/redis/redis/blob/7.2/src/rdb.h>.
 
 mod chunks;
-mod crc64;
 mod distinct;
 mod downgrade;
 mod format;
@@ -70,7 +69,6 @@ mod tests;
 pub(crate) use chunks::{
     ChunkWriter, chunk_type, load_first_chunk, load_next_chunk, load_string_chunk, needs_chunks,
 };
-pub(crate) use crc64::crc64;
 pub use downgrade::{Downgraded, downgrade};
 pub(crate) use format::Format;
 pub(crate) use incremental::{IncrementalWriter, is_big};
@@ -79,6 +77,7 @@ pub(crate) use load::{load_entry, load_value};
 pub(crate) use lzf::Compressor;
 pub use module::ModuleName;
 pub(crate) use output::{Dialect, SaveOptions, save_length, save_string};
+pub(crate) use quoris_types::crc64;
 pub(crate) use record::{
     AUXILIARY, DATABASE, END, EXPIRY_MS, EntryMetadata, FREQUENCY, IDLE, NO_EVICT, Record, SIZES,
 };

@@ -2,10 +2,11 @@
 
 use alloc::vec::Vec;
 
+use quoris_types::Slot;
+
 use crate::command::{Args, Command, CommandTable, Run, find_subcommand};
 use crate::error::{CommandError, Result};
 use crate::settings::Settings;
-use crate::slot::Slot;
 use crate::spec::Flags;
 
 use self::rejections::{ARITY, NOT_ALLOWED, UNKNOWN};

@@ -32,12 +32,11 @@
 pub mod chunk;
 mod export;
 mod import;
-mod set;
 mod states;
 
 pub(crate) use export::Export;
 pub use export::ExportProgress;
 pub(crate) use import::import;
-pub use set::SlotSet;
+pub use quoris_types::SlotSet;
 pub(crate) use states::UnservedSlots;
 pub use states::{MigrationAttempt, SlotChange, SlotState, SlotStates};

@@ -7,10 +7,11 @@ use alloc::vec;
 use alloc::vec::Vec;
 use core::fmt::{self, Write as _};
 
+use quoris_types::{SLOT_COUNT, Slot};
+
 use super::SlotSet;
 use crate::command::{Args, Command};
 use crate::error::{CommandError, Result, SLOT_MIGRATING};
-use crate::slot::{SLOT_COUNT, Slot};
 use crate::spec::{BeginSearch, FindKeys, Flags, KeyAccess, KeySpec};
 
 /// The migration state of a slot on this shard.
@@ -178,13 +179,13 @@ impl SlotStates {
 
     /// The slots that are in a state.
     pub fn all_in(&self, state: SlotState) -> SlotSet {
-        all_slots().filter(|slot| self.state(*slot) == state).collect()
+        Slot::all().filter(|slot| self.state(*slot) == state).collect()
     }
 
     /// The slots that are in a state because of an attempt.
     pub fn slots_of(&self, state: SlotState, attempt: MigrationAttempt) -> SlotSet {
         let wanted = SlotRecord { state, attempt: Some(attempt) };
-        all_slots().filter(|slot| self.record(*slot) == wanted).collect()
+        Slot::all().filter(|slot| self.record(*slot) == wanted).collect()
     }
 
     /// Groups the slots that a migration has touched by state and attempt.
@@ -210,7 +211,7 @@ impl SlotStates {
         slots: &SlotSet,
         holds_keys: impl Fn(Slot) -> bool,
     ) -> Result<SlotSet> {
-        let mut records: Vec<SlotRecord> = all_slots().map(|slot| self.record(slot)).collect();
+        let mut records: Vec<SlotRecord> = Slot::all().map(|slot| self.record(slot)).collect();
         let mut changed = SlotSet::default();
         for slot in slots.iter() {
             let record = &mut records[slot.index()];
@@ -233,7 +234,7 @@ impl SlotStates {
     fn of(of_slots: &[SlotRecord]) -> SlotStates {
         let (mut indexes, mut records) = (vec![0; SLOT_COUNT], Vec::<SlotRecord>::new());
         let mut unserved = UnservedSlots::default();
-        for (slot, record) in all_slots().zip(of_slots) {
+        for (slot, record) in Slot::all().zip(of_slots) {
             // Adjacent slots usually have the same record.
             let last = usize::from(slot.index().checked_sub(1).map_or(0, |before| indexes[before]));
             let known = if records.get(last) == Some(record) {
@@ -326,10 +327,6 @@ impl UnservedSlots {
         let slot = ready.map_or_else(|| Slot::of_key(args.get(word)), |ready| ready.slot);
         !self.all.contains(slot)
     }
-}
-
-fn all_slots() -> impl Iterator<Item = Slot> {
-    (0..SLOT_COUNT as u16).filter_map(Slot::new)
 }
 
 #[cfg(test)]

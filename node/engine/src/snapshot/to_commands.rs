@@ -3,11 +3,11 @@
 use alloc::vec::Vec;
 
 use quoris_resp::encode_command;
+use quoris_types::Slot;
 
 use super::{SLOTS, Skipped};
 use crate::keyspace::{KeyHasher, ValueBuilder};
 use crate::rdb::{Format, Input, RdbError, Record, append_footer, crc64, load_value};
-use crate::slot::Slot;
 use crate::slots::{SlotSet, SlotState, SlotStates};
 
 /// Incrementally converts an RDB file from any server into commands: `SELECT` when the database

@@ -4,6 +4,8 @@ use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 use core::ops::ControlFlow;
 
+use quoris_types::{SLOT_COUNT, Slot};
+
 use super::{
     CHARGED, HASH_SEED, LAST_NOW, LAST_SEED, LAST_VERSION, REPLICATION_STREAM, SETTING, SLOTS,
 };
@@ -16,7 +18,6 @@ use crate::rdb::{
     SIZES, SaveOptions, crc64, is_big, save_length, save_string, save_value, save_value_with,
     type_in,
 };
-use crate::slot::{SLOT_COUNT, Slot};
 use crate::slots::{SlotSet, SlotState};
 
 /// A step ends after this many bytes written or entries visited.

@@ -230,7 +230,6 @@ impl LeaderJobContext {
         let slots = engine.keyspace().slots();
         let mut mark = LocalSlotState::None;
         let marked = job.slots().filter_map(|slot| {
-            let slot = quoris_engine::Slot::new(slot.get())?;
             let state = slots.state(slot);
             let attempt =
                 slots.attempt(slot).filter(|attempt| attempt.job == *self.id.as_bytes())?;
@@ -244,11 +243,6 @@ impl LeaderJobContext {
         let marked = marked.collect();
         (mark, marked)
     }
-}
-
-/// Converts the slots of a job to the engine's type.
-fn slots_of(job: &Migration) -> SlotSet {
-    job.slots().filter_map(|slot| quoris_engine::Slot::new(slot.get())).collect()
 }
 
 /// Frees the keys of dropped slots in steps, on every replica. Runs until dropped.

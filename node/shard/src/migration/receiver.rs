@@ -19,7 +19,7 @@ use tokio::sync::mpsc::UnboundedSender;
 use tokio::time::{Instant, timeout_at};
 
 use super::entries::{ProposalOutcome, SlotTransition, import_entry};
-use super::{ChangeSignal, LeaderJobContext, is_supported, slots_of};
+use super::{ChangeSignal, LeaderJobContext, is_supported};
 use crate::Shard;
 
 /// How long a new stream waits for its attempt to appear in this node's copy of the topology.
@@ -210,7 +210,7 @@ async fn admit(ctx: &LeaderJobContext, attempt: u32) -> Result<Rc<ImportProgress
     }
     match ctx
         .shard
-        .transition_slots(SlotTransition::Stage, (ctx.id, attempt), &slots_of(&job))
+        .transition_slots(SlotTransition::Stage, (ctx.id, attempt), &job.slots().collect())
         .await
     {
         ProposalOutcome::Applied => {

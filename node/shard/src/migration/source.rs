@@ -13,7 +13,7 @@ use futures::StreamExt as _;
 use futures::stream;
 use quoris_cluster::MigrationProgress;
 use quoris_consensus::ProposeError;
-use quoris_engine::ExportProgress;
+use quoris_engine::{ExportProgress, SlotSet};
 use quoris_proto::migration::ChunkAck;
 use quoris_proto::migration::chunk_ack::Status;
 use quoris_topology::migration::{LocalSlotState, Side, SourceAction, Step};
@@ -24,7 +24,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use super::entries::{ProposalOutcome, SlotTransition};
 use super::outbox::Outbox;
-use super::{ChangeSignal, LeaderJobContext, PAUSE, is_supported, slots_of};
+use super::{ChangeSignal, LeaderJobContext, PAUSE, is_supported};
 use crate::Shard;
 use crate::budget::BackgroundTask;
 
@@ -160,7 +160,7 @@ impl LeaderJobContext {
         while let Err(_busy) = shard.engine.try_borrow_mut() {
             sleep(PAUSE).await;
         }
-        shard.engine.borrow_mut().begin_export(*job.id.as_bytes(), slots_of(&job));
+        shard.engine.borrow_mut().begin_export(*job.id.as_bytes(), job.slots().collect());
         let channel = Rc::<TransferChannel>::default();
         let mut streams = JoinSet::new();
         let route = (job.id, attempt, job.to);
@@ -262,7 +262,7 @@ impl LeaderJobContext {
 
     /// Seals the slots. Clients that access them are held from here on.
     async fn seal(&self, job: &Migration, attempt: u32) -> Result<(), String> {
-        let (shard, slots) = (&self.shard, slots_of(job));
+        let (shard, slots) = (&self.shard, job.slots().collect::<SlotSet>());
         // Pending client writes must precede the seal in the log.
         shard.frontend().close_batch();
         shard.begin_sealing(&slots);

@@ -3,16 +3,12 @@
 use std::io;
 
 use bytes::Bytes;
-use crc::{CRC_64_REDIS, Crc, Table};
 
 use super::SnapshotMeta;
 use crate::disk::DiskFile;
 
 /// The checksum at the end.
 pub(super) const CHECKSUM_BYTES: u64 = 8;
-
-/// The RDB checksum, computed sixteen bytes at a time.
-pub(super) static CRC64: Crc<u64, Table<16>> = Crc::<u64, Table<16>>::new(&CRC_64_REDIS);
 
 /// The RDB magic and the start of the `quoris-snapshot` auxiliary field, up to the length of its
 /// value.

@@ -3,9 +3,9 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use crc::{Digest, Table};
+use quoris_types::{CRC64, Crc64Digest};
 
-use super::format::{CHECKSUM_BYTES, CRC64};
+use super::format::CHECKSUM_BYTES;
 use super::writer::append;
 use super::{SnapshotError, SnapshotFile, Snapshots, io_error};
 use crate::disk::{DiskFile, OpenMode};
@@ -18,7 +18,7 @@ pub struct PartialSnapshot {
     file: Box<dyn DiskFile>,
     received: u64,
     /// Checksum of all but the last eight bytes received, which may be the stored checksum.
-    digest: Digest<'static, u64, Table<16>>,
+    digest: Crc64Digest,
     tail: Vec<u8>,
 }
 

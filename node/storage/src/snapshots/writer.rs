@@ -4,9 +4,9 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use crc::{Digest, Table};
+use quoris_types::{CRC64, Crc64Digest};
 
-use super::format::{self, CRC64};
+use super::format::{self};
 use super::{SnapshotError, SnapshotFile, SnapshotMeta, Snapshots, io_error};
 use crate::disk::{DiskFile, OpenMode};
 
@@ -22,7 +22,7 @@ pub struct SnapshotWriter {
     path: PathBuf,
     file: Box<dyn DiskFile>,
     len: u64,
-    digest: Digest<'static, u64, Table<16>>,
+    digest: Crc64Digest,
 }
 
 impl SnapshotWriter {

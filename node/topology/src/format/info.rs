@@ -4,8 +4,9 @@ use alloc::collections::BTreeSet;
 use alloc::string::String;
 use core::fmt::{self, Write};
 
+use quoris_types::SLOT_COUNT;
+
 use super::{Liveness, View};
-use crate::slot::SLOT_COUNT;
 use crate::topology::Shard;
 
 /// Node-local inputs to `CLUSTER INFO`.
@@ -110,7 +111,7 @@ impl Coverage {
 
     fn is_ok(&self, require_full_coverage: bool) -> bool {
         if require_full_coverage {
-            self.assigned == SLOT_COUNT && self.failed == 0
+            usize::from(self.assigned) == SLOT_COUNT && self.failed == 0
         } else {
             self.assigned > self.failed
         }

@@ -11,10 +11,11 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use core::fmt::{self, Write};
 
+use quoris_types::SlotRange;
+
 use super::{Liveness, View};
 use crate::id::{NodeId, ShardId};
 use crate::node::Node;
-use crate::slot::SlotRange;
 
 /// An error from `CLUSTER REPLICAS`. Displays as the text after `ERR `.
 #[derive(Debug, Clone, PartialEq, Eq)]

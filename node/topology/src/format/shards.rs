@@ -7,10 +7,11 @@
 use alloc::string::ToString;
 use alloc::vec::Vec;
 
+use quoris_types::SlotRange;
+
 use super::{Field, Liveness, View};
 use crate::id::{NodeId, ShardId};
 use crate::node::Node;
-use crate::slot::SlotRange;
 
 /// One shard in the reply to `CLUSTER SHARDS`.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -6,10 +6,11 @@
 
 use alloc::vec::Vec;
 
+use quoris_types::SlotRange;
+
 use super::{Liveness, View};
 use crate::id::NodeId;
 use crate::node::{EndpointType, Node};
-use crate::slot::SlotRange;
 
 /// A slot range and the nodes that serve it.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -4,11 +4,12 @@ use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
+use quoris_types::SlotRange;
+
 use super::*;
 use crate::change::Change;
 use crate::id::{ShardId, Term};
 use crate::plan::Plan;
-use crate::slot::SlotRange;
 
 const A: &str = "77fa4b83c0ece5b2d262f7dff96db5b5a7d82535";
 const A2: &str = "4cee7a3954f9f630f58189dfd21a46556c358879";

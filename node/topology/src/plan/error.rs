@@ -3,10 +3,11 @@
 use alloc::string::String;
 use core::fmt;
 
+use quoris_types::{SLOT_COUNT, Slot};
+
 use super::{SHARD_MEMBERS_MAX, TOPOLOGY_VOTERS_MAX};
 use crate::id::{NodeId, ShardId};
 use crate::node::AddressError;
-use crate::slot::{SLOT_COUNT, Slot};
 
 /// The reason why a plan is invalid or cannot be built.
 #[derive(Debug, Clone, PartialEq, Eq)]

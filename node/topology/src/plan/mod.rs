@@ -28,6 +28,7 @@ use alloc::vec::Vec;
 use alloc::{format, vec};
 use core::fmt;
 
+use quoris_types::{SLOT_COUNT, SlotRange};
 use serde::{Deserialize, Serialize};
 
 pub use error::{PlanError, PlanWarning};
@@ -38,7 +39,7 @@ pub use voters::{choose_voters, revise_voters};
 
 use crate::id::{ClusterId, NodeId, ShardId};
 use crate::node::Node;
-use crate::slot::{SLOT_COUNT, SlotMap, SlotRange};
+use crate::slot_map::SlotMap;
 
 /// A shard has at most this many members.
 pub const SHARD_MEMBERS_MAX: usize = 5;
@@ -172,7 +173,7 @@ impl Plan {
     fn check_members(&self) -> Result<(), PlanError> {
         match self.shards.len() {
             0 => return Err(PlanError::NoShards),
-            count if count > usize::from(SLOT_COUNT) => {
+            count if count > SLOT_COUNT => {
                 return Err(PlanError::TooManyShards(count));
             }
             _ => {}

@@ -8,10 +8,11 @@
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
+use quoris_types::{SLOT_COUNT, SlotRange};
+
 use crate::id::{ClusterId, NodeId, ShardId};
 use crate::node::{Address, Node};
 use crate::plan::{Plan, PlanError, PlannedShard, SHARD_MEMBERS_MAX, Secret, choose_voters};
-use crate::slot::{SLOT_COUNT, SlotRange};
 
 /// Parameters of [`Plan::new`].
 pub struct PlanOptions<'a> {
@@ -114,7 +115,7 @@ fn shard_count(nodes: usize, per_shard: usize) -> Result<usize, PlanError> {
         return Err(PlanError::UnevenNodes { nodes, per_shard });
     }
     match nodes / per_shard {
-        count if count > usize::from(SLOT_COUNT) => Err(PlanError::TooManyShards(count)),
+        count if count > SLOT_COUNT => Err(PlanError::TooManyShards(count)),
         count => Ok(count),
     }
 }
@@ -122,7 +123,7 @@ fn shard_count(nodes: usize, per_shard: usize) -> Result<usize, PlanError> {
 /// Splits all slots into `count` nearly equal ranges, rounding like `redis-cli`: 0-5460, 5461-10922
 /// and 10923-16383 for three.
 pub fn even_slots(count: usize) -> Vec<SlotRange> {
-    let total = usize::from(SLOT_COUNT);
+    let total = SLOT_COUNT;
     assert!((1..=total).contains(&count), "the shard count must be between 1 and the slot count");
     let start = |index: usize| (2 * index * total + count) / (2 * count);
     (0..count)

@@ -16,13 +16,13 @@ use alloc::string::String;
 use alloc::vec::Vec;
 
 use quoris_resp::Writer;
+use quoris_types::{SLOT_COUNT, Slot};
 
 use super::scan::{Filter, slot_of_pattern};
 use crate::command::{Args, Command, Run};
 use crate::commands::options::{integer as parse_integer, is};
 use crate::context::ReadCx;
 use crate::error::{CommandError, INVALID_CURSOR, Result, SLOT_MIGRATING, SYNTAX};
-use crate::slot::{SLOT_COUNT, Slot};
 use crate::spec::{Categories, Group, KeyAccess, KeySpec, Spec, integer, pattern, string};
 
 /// CLUSTERSCAN cursor [MATCH pattern] [COUNT count] [TYPE type] [SLOT slot]

@@ -3,13 +3,13 @@
 use alloc::vec::Vec;
 
 use quoris_resp::{Writer, parse_i64};
+use quoris_types::Slot;
 
 use crate::command::{Args, Command, Run};
 use crate::commands::options::{int32, is};
 use crate::context::WriteCx;
 use crate::effects::EventClass;
 use crate::error::{CommandError, DB_OUT_OF_RANGE, Result, SLOT_MIGRATING, SYNTAX};
-use crate::slot::Slot;
 use crate::spec::{Arg, Categories, Flags, Group, Spec, integer, one_of, token};
 use crate::version::{UPGRADE_PENDING, VALKEY_9_1_COMPAT};
 

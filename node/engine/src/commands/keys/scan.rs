@@ -5,13 +5,13 @@ use core::ops::ControlFlow;
 use alloc::vec::Vec;
 
 use quoris_resp::Writer;
+use quoris_types::Slot;
 
 use crate::command::{Args, Command, Run};
 use crate::commands::options::{cursor, integer as parse_integer, is};
 use crate::context::ReadCx;
 use crate::error::{Result, SYNTAX};
 use crate::keyspace::Entry;
-use crate::slot::Slot;
 use crate::spec::{Categories, Flags, Group, Spec, integer, pattern, string};
 use quoris_resp::glob::{self, Case};
 

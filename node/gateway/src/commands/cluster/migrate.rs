@@ -187,7 +187,7 @@ fn ranges(args: &Args<'_>, from: usize) -> Result<(Vec<SlotRange>, usize)> {
         if args.try_get(at + 1).is_none() {
             return Err(NO_END);
         }
-        let slots = 0..i64::from(SLOT_COUNT);
+        let slots = 0..SLOT_COUNT as i64;
         let end = number(at + 1).filter(|end| slots.contains(end) && slots.contains(&start));
         let end = end.ok_or(BAD_SLOT)?;
         let range = SlotRange::new(start as u16, end as u16).map_err(|_| {
@@ -230,12 +230,12 @@ fn plan_jobs(
     topology: &Topology,
     requests: &[MigrationRequest],
 ) -> Result<Vec<MigrationSpec>> {
-    let mut seen = vec![false; usize::from(SLOT_COUNT)];
+    let mut seen = vec![false; SLOT_COUNT];
     let mut orders: Vec<MigrationSpec> = Vec::new();
     for MigrationRequest { slots, to } in requests {
         let first = orders.len();
         for slot in slots.iter().flat_map(|range| range.slots()) {
-            if std::mem::replace(&mut seen[usize::from(slot.get())], true) {
+            if std::mem::replace(&mut seen[slot.index()], true) {
                 return Err(OVERLAP);
             }
             let refused = |error: &str| CommandError::text(format!("ERR Slot {slot} {error}"));
@@ -270,9 +270,9 @@ fn plan_jobs(
 }
 
 fn append(ranges: &mut Vec<SlotRange>, slot: quoris_topology::Slot) {
-    let (mut start, end) = (slot.get(), slot.get());
-    if let Some(last) = ranges.pop_if(|last| last.end().get() + 1 == end) {
-        start = last.start().get();
+    let (mut start, end) = (slot.number(), slot.number());
+    if let Some(last) = ranges.pop_if(|last| last.end().number() + 1 == end) {
+        start = last.start().number();
     }
     ranges.push(SlotRange::new(start, end).expect("start is at most end"));
 }

@@ -169,7 +169,7 @@ impl SlotSelection {
 
     fn slots(&self, gateway: &Gateway) -> Vec<Slot> {
         let owned = gateway.owned_slots.borrow();
-        let all = (0..SLOT_COUNT as u16).filter_map(Slot::new).filter(|slot| owned.contains(*slot));
+        let all = Slot::all().filter(|slot| owned.contains(*slot));
         match *self {
             SlotSelection::Range(first, last) => {
                 all.filter(|it| (first.number()..=last.number()).contains(&it.number())).collect()

@@ -102,8 +102,8 @@ fn slots(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Out
 
 fn write_slots(entry: &SlotsEntry<'_>, reply: &mut Writer<'_>) {
     reply.array(2 + entry.nodes.len());
-    reply.integer(entry.range.start().get().into());
-    reply.integer(entry.range.end().get().into());
+    reply.integer(entry.range.start().number().into());
+    reply.integer(entry.range.end().number().into());
     for node in &entry.nodes {
         let SlotsNode { endpoint, port, id, metadata } = node;
         reply.array(4);
@@ -132,8 +132,8 @@ fn write_shard(entry: &ShardEntry<'_>, reply: &mut Writer<'_>) {
     reply.bulk(b"slots");
     reply.array(entry.slots.len() * 2);
     for range in &entry.slots {
-        reply.integer(range.start().get().into());
-        reply.integer(range.end().get().into());
+        reply.integer(range.start().number().into());
+        reply.integer(range.end().number().into());
     }
     reply.bulk(b"nodes");
     reply.array(entry.nodes.len());

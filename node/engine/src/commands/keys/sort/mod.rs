@@ -13,6 +13,7 @@ mod query;
 use alloc::boxed::Box;
 
 use quoris_resp::Writer;
+use quoris_types::Slot;
 
 use self::order::{Elements, sorted_elements};
 use self::pattern::{Keys, Pattern};
@@ -24,7 +25,6 @@ use crate::effects::EventClass;
 use crate::error::{CommandError, OUT_OF_RANGE, Result};
 use crate::growth::{Growth, LIST_OVERHEAD, Meter, REPEATED_WORK_MAX};
 use crate::keyspace::Value;
-use crate::slot::Slot;
 use crate::spec::{
     Arg, BeginSearch, Categories, Flags, Group, KeyAccess, KeySpec, KeywordOption, Spec, block,
     integer, key, one_of, pattern as pattern_arg, token,

@@ -2,8 +2,9 @@
 
 use alloc::borrow::Cow;
 
+use quoris_types::Slot;
+
 use crate::keyspace::{StringRef, ValueRef};
-use crate::slot::Slot;
 use crate::types::{Element, Fields};
 
 /// Keyspace access for pattern lookups.

@@ -4,6 +4,7 @@ use alloc::boxed::Box;
 use core::fmt;
 
 use crate::slot::{SLOT_COUNT, Slot};
+use crate::slot_range::SlotRange;
 
 const WORD_BITS: usize = 64;
 
@@ -53,7 +54,7 @@ impl SlotSet {
     }
 
     /// Returns the lowest slot in the set that is at least `number`.
-    pub(crate) fn first_from(&self, number: u16) -> Option<Slot> {
+    pub fn first_from(&self, number: u16) -> Option<Slot> {
         let first = usize::from(number) / WORD_BITS;
         let found = self.words.iter().enumerate().skip(first).find_map(|(at, word)| {
             let passed = if at == first { usize::from(number) % WORD_BITS } else { 0 };
@@ -76,7 +77,7 @@ impl SlotSet {
     }
 
     /// Iterates over the maximal inclusive ranges in ascending order.
-    pub fn ranges(&self) -> impl Iterator<Item = (Slot, Slot)> + '_ {
+    pub fn ranges(&self) -> impl Iterator<Item = SlotRange> + '_ {
         let mut slots = self.iter().peekable();
         core::iter::from_fn(move || {
             let first = slots.next()?;
@@ -84,7 +85,7 @@ impl SlotSet {
             while let Some(next) = slots.next_if(|slot| slot.number() == last.number() + 1) {
                 last = next;
             }
-            Some((first, last))
+            (first, last).try_into().ok()
         })
     }
 }
@@ -102,12 +103,9 @@ impl FromIterator<Slot> for SlotSet {
 impl fmt::Display for SlotSet {
     /// `0-100 200 300-400`
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for (at, (first, last)) in self.ranges().enumerate() {
+        for (at, range) in self.ranges().enumerate() {
             let space = if at > 0 { " " } else { "" };
-            write!(f, "{space}{}", first.number())?;
-            if first != last {
-                write!(f, "-{}", last.number())?;
-            }
+            write!(f, "{space}{range}")?;
         }
         Ok(())
     }
@@ -123,13 +121,7 @@ impl SlotSet {
     /// Adds a range written as `first-last`, or a single slot. Returns `None` without changes if
     /// the text is invalid.
     pub fn add_range(&mut self, word: &str) -> Option<()> {
-        let (first, last) = word.split_once('-').unwrap_or((word, word));
-        let slot = |text: &str| text.parse().ok().and_then(Slot::new);
-        let (first, last) = (slot(first)?, slot(last)?);
-        if first > last {
-            return None;
-        }
-        (first.number()..=last.number()).filter_map(Slot::new).for_each(|slot| {
+        word.parse::<SlotRange>().ok()?.slots().for_each(|slot| {
             self.insert(slot);
         });
         Some(())

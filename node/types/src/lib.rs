@@ -1,0 +1,27 @@
+//! Hash slots and checksums, shared by the state machines, the storage layer and the tools.
+//!
+//! ```
+//! use quoris_types::{Slot, SlotRange};
+//!
+//! // Keys with the same hash tag map to the same slot.
+//! let slot = Slot::of_key(b"{foo}:name");
+//! assert_eq!(slot, Slot::of_key(b"{foo}:email"));
+//!
+//! let range: SlotRange = "10923-16383".parse()?;
+//! assert!(range.contains(slot));
+//! # Ok::<(), quoris_types::InvalidSlot>(())
+//! ```
+
+#![no_std]
+
+extern crate alloc;
+
+mod crc64;
+mod slot;
+mod slot_range;
+mod slot_set;
+
+pub use crc64::{CRC64, Crc64Digest, crc64};
+pub use slot::{InvalidSlot, SLOT_COUNT, Slot};
+pub use slot_range::SlotRange;
+pub use slot_set::SlotSet;

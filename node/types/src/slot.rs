@@ -1,0 +1,147 @@
+//! Hash slots: which of the 16384 partitions a key belongs to.
+//!
+//! CRC16-CCITT (XMODEM) of the key, or of the part between the first `{` and the next `}` if that
+//! part is not empty, modulo 16384.
+//! Source: <https://redis.io/docs/latest/operate/oss_and_stack/reference/cluster-spec/>.
+
+use core::fmt;
+
+use serde::{Deserialize, Serialize};
+
+/// The number of hash slots, fixed by the Redis Cluster protocol.
+pub const SLOT_COUNT: usize = 16384;
+
+/// A hash slot, below [`SLOT_COUNT`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(try_from = "u16", into = "u16")]
+pub struct Slot(pub(crate) u16);
+
+/// The error for an out-of-range slot number or a reversed range.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct InvalidSlot;
+
+impl fmt::Display for InvalidSlot {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("a slot must be between 0 and 16383, and a range must not end before it starts")
+    }
+}
+
+impl core::error::Error for InvalidSlot {}
+
+impl Slot {
+    /// Returns `None` unless `number` is below [`SLOT_COUNT`].
+    #[inline]
+    pub const fn new(number: u16) -> Option<Slot> {
+        if (number as usize) < SLOT_COUNT { Some(Slot(number)) } else { None }
+    }
+
+    /// Iterates over all slots in ascending order.
+    pub fn all() -> impl Iterator<Item = Slot> {
+        (0..SLOT_COUNT as u16).map(Slot)
+    }
+
+    #[inline]
+    pub fn of_key(key: &[u8]) -> Slot {
+        Slot(crc16(hash_tag(key)) % SLOT_COUNT as u16)
+    }
+
+    #[inline]
+    pub const fn number(self) -> u16 {
+        self.0
+    }
+
+    #[inline]
+    pub const fn index(self) -> usize {
+        self.0 as usize
+    }
+}
+
+impl TryFrom<u16> for Slot {
+    type Error = InvalidSlot;
+
+    fn try_from(number: u16) -> Result<Self, InvalidSlot> {
+        Self::new(number).ok_or(InvalidSlot)
+    }
+}
+
+impl From<Slot> for u16 {
+    fn from(slot: Slot) -> Self {
+        slot.0
+    }
+}
+
+impl fmt::Display for Slot {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.fmt(f)
+    }
+}
+
+/// `TABLES[k][b]` is the checksum of byte `b` followed by `k` zeros.
+static TABLES: [[u16; 256]; 8] = include!(concat!(env!("OUT_DIR"), "/crc16_tables.rs"));
+
+/// CRC16-CCITT (XMODEM), using slicing-by-8 because it runs for every command.
+#[inline]
+fn crc16(bytes: &[u8]) -> u16 {
+    let (words, rest) = bytes.as_chunks::<8>();
+    let mut crc = 0_u16;
+    for &[a, b, c, d, e, f, g, h] in words {
+        let [high, low] = crc.to_be_bytes();
+        crc = TABLES[7][usize::from(a ^ high)]
+            ^ TABLES[6][usize::from(b ^ low)]
+            ^ TABLES[5][usize::from(c)]
+            ^ TABLES[4][usize::from(d)]
+            ^ TABLES[3][usize::from(e)]
+            ^ TABLES[2][usize::from(f)]
+            ^ TABLES[1][usize::from(g)]
+            ^ TABLES[0][usize::from(h)];
+    }
+    rest.iter().fold(crc, |crc, byte| crc << 8 ^ TABLES[0][usize::from((crc >> 8) as u8 ^ byte)])
+}
+
+/// Returns the hash tag of a key, or the whole key if it has none.
+#[inline]
+fn hash_tag(key: &[u8]) -> &[u8] {
+    let Some(open) = memchr::memchr(b'{', key) else { return key };
+    match memchr::memchr(b'}', &key[open + 1..]) {
+        None | Some(0) => key,
+        Some(len) => &key[open + 1..open + 1 + len],
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn crc16_matches_check_value_and_bytewise_implementation() {
+        assert_eq!(crc16(b"123456789"), 0x31c3);
+        let bytes: [u8; 100] = core::array::from_fn(|at| (at * 37 + 11) as u8);
+        for len in 0..bytes.len() {
+            let expected = crc16::State::<crc16::XMODEM>::calculate(&bytes[..len]);
+            assert_eq!(crc16(&bytes[..len]), expected, "{len} bytes");
+        }
+    }
+
+    /// The expected values are the `CLUSTER KEYSLOT` replies of Redis 7.0.15.
+    #[test]
+    fn key_slot_matches_redis() {
+        let table: [(&str, u16); 13] = [
+            ("foo", 12182),
+            ("bar", 5061),
+            ("", 0),
+            ("123456789", 12739),
+            ("{user1000}.following", 3443),
+            ("{user1000}.followers", 3443),
+            ("foo{}{bar}", 8363),
+            ("foo{{bar}}zap", 4015),
+            ("foo{bar}{zap}", 5061),
+            ("{}", 15257),
+            ("a{", 14311),
+            ("{a}", 15495),
+            ("}{a}b", 15495),
+        ];
+        for (key, slot) in table {
+            assert_eq!(Slot::of_key(key.as_bytes()).number(), slot, "{key}");
+        }
+    }
+}
