@@ -4,6 +4,7 @@
 use std::rc::Rc;
 
 use clap::ValueEnum;
+use quoris_engine::version::BASELINE;
 use quoris_shard::ENGINE_VERSION;
 
 use crate::faults::{
@@ -26,7 +27,7 @@ pub enum FaultProfile {
     Members,
     /// Clock skew, jumps and drift, and mismatched node timeouts.
     Clocks,
-    /// A rolling upgrade from an old engine version.
+    /// A rolling upgrade from the oldest supported engine version.
     Upgrades,
     /// Follower power loss with `appendfsync no`.
     Unsynced,
@@ -106,7 +107,7 @@ impl FaultProfile {
             FaultProfile::Unsynced => ClusterSpec { appendfsync: "no", ..spec },
             FaultProfile::Moves => ClusterSpec { shards: 2, ..spec },
             FaultProfile::Members => ClusterSpec { spares: 2, ..spec },
-            FaultProfile::Upgrades => ClusterSpec { shards: 2, engine_version: 1, ..spec },
+            FaultProfile::Upgrades => ClusterSpec { shards: 2, engine_version: BASELINE, ..spec },
         }
     }
 

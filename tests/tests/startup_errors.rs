@@ -72,16 +72,13 @@ fn torn_log_tail_is_truncated() {
 }
 
 #[test]
-fn corrupt_legacy_metadata_is_reported() {
+fn obsolete_metadata_prevents_start() {
     let node = node_with_keys();
     let meta = node.data().join("meta");
     fs::remove_file(meta.join("meta.log")).expect("it has metadata");
     let garbage = vec![0x55; 100_000];
     fs::write(meta.join("db"), &garbage).expect("write file");
-    assert_start_fails(
-        &node,
-        &[path_text(&meta.join("db")), "damaged", "restore", "rebuilt by its peers"],
-    );
+    assert_start_fails(&node, &[path_text(&meta.join("db")), "no longer supported"]);
     assert_eq!(fs::read(meta.join("db")).expect("it exists"), garbage, "it is left as it was");
 }
 

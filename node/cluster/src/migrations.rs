@@ -13,7 +13,6 @@ use super::Cluster;
 
 /// A job's progress as reported by its source leader. Carried in pings.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
 pub struct MigrationProgress {
     pub attempt: u32,
     /// The slots are sealed, so their clients are waiting for the decision.

@@ -19,17 +19,15 @@ use super::digests::DigestReport;
 use super::discovery::Discovery;
 use super::probe::QuorumLoss;
 use super::removal::RemovalNotice;
-use super::{Cluster, MigrationProgress, Timestamp, versions};
+use super::{Cluster, MigrationProgress, Timestamp};
 
 /// The sender's status, in a ping or its reply. Fields may be added; older releases ignore unknown
 /// ones.
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct PingPayload {
     address: Address,
-    #[serde(default)]
     discovery: Discovery,
     /// The sender's shard, or its former shard if it was removed.
-    #[serde(default)]
     shard: Option<ShardId>,
     /// The sender's replication offset; 0 if it has no data.
     applied: u64,
@@ -39,13 +37,11 @@ struct PingPayload {
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     voters: BTreeSet<RaftId>,
     /// The newest engine version that the sender supports.
-    #[serde(default = "oldest")]
     engine_version: u32,
     /// The known engine versions of the other members of the sender's shard.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     shard_versions: Vec<(NodeId, u32)>,
     /// The sender's ACL version.
-    #[serde(default)]
     users: u64,
     /// The sender's latest state digest.
     verified: Option<DigestReport>,
@@ -60,12 +56,7 @@ struct PingPayload {
     /// The progress of the migrations that the sender runs as source leader.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     moves: Vec<(JobId, MigrationProgress)>,
-    #[serde(default)]
     quorum_loss: QuorumLoss,
-}
-
-fn oldest() -> u32 {
-    versions::OLDEST
 }
 
 /// Background task that pings every peer once per ping interval.

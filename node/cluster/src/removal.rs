@@ -24,7 +24,6 @@ pub(super) struct RemovalNotice {
     /// One of the sender's Raft groups may still have the removed node as a member.
     is_counted: bool,
     /// The removed node's whole shard has left the cluster, so its vote is no longer needed there.
-    #[serde(default)]
     is_disbanded: bool,
 }
 

@@ -14,8 +14,9 @@ use quoris_topology::{NodeId, Topology};
 
 use super::Cluster;
 
-/// The first release's engine version, assumed for members that have not reported one.
-pub(super) const OLDEST: u32 = 1;
+/// Stands for the version of a member that has not reported one. The shard raises it to the oldest
+/// supported version.
+const UNREPORTED: u32 = 0;
 
 /// Metadata key of the peer versions, a JSON list of `[node ID, version]` pairs.
 const PEER_VERSIONS_KEY: &[u8] = b"cluster/versions";
@@ -31,7 +32,7 @@ pub(super) struct Versions {
 impl Versions {
     /// Creates the state for a node that supports all versions up to `newest`.
     pub(super) fn new(newest: u32) -> Self {
-        Self { newest, by_peer: RefCell::default(), negotiated: Cell::new(OLDEST) }
+        Self { newest, by_peer: RefCell::default(), negotiated: Cell::new(UNREPORTED) }
     }
 
     /// Like [`Versions::new`], with the peer versions stored before the last restart.
@@ -63,13 +64,14 @@ impl Versions {
         let heard = self.by_peer.borrow();
         let shard = topology.node(me).map(|node| node.shard);
         let members = topology.nodes().filter(|node| Some(node.shard) == shard && node.id != me);
-        let known = members.map(|node| heard.get(&node.id).copied().unwrap_or(OLDEST));
+        let known = members.map(|node| heard.get(&node.id).copied().unwrap_or(UNREPORTED));
         self.negotiated.set(known.min().unwrap_or(self.newest).min(self.newest));
     }
 }
 
 impl Cluster {
-    /// Returns the newest engine version that all members of the shard support.
+    /// Returns the newest engine version that all members of the shard support, or 0 while the
+    /// version of a member is unknown.
     pub fn engine_version(&self) -> u32 {
         self.versions.negotiated.get()
     }
@@ -122,12 +124,12 @@ mod tests {
             versions.negotiate(me, &topology);
             versions.negotiated.get()
         };
-        assert_eq!(agreed(), OLDEST);
+        assert_eq!(agreed(), UNREPORTED);
         for node in [2, 3] {
             assert!(versions.set_peer(fixture::node(node), NEWEST + 1));
         }
         assert_eq!(agreed(), NEWEST, "capped at this node's own version");
-        assert!(versions.set_peer(fixture::node(3), OLDEST));
-        assert_eq!(agreed(), OLDEST);
+        assert!(versions.set_peer(fixture::node(3), NEWEST - 1));
+        assert_eq!(agreed(), NEWEST - 1);
     }
 }

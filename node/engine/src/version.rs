@@ -16,27 +16,34 @@
 //!
 //! Two differences that scripts rarely observe are not gated: the wording of errors, and the
 //! rejection of a non-numeric `SCAN` cursor. A script that stores either during an upgrade makes
-//! the replicas diverge, which they detect and repair ([`STATE_VERIFICATION`]).
+//! the replicas diverge, which they detect and repair.
+//!
+//! # Versions below [`BASELINE`]
+//!
+//! A leader never stamps less than [`BASELINE`], the version of commit `ae33105`, which is the
+//! oldest supported build. Earlier supported builds did: they stamped 1 until the leader had heard
+//! from every replica or applied an entry with a higher version, as on a new shard or right after
+//! a restart. Such entries remain in logs and archives and must replay with the same results.
+//!
+//! | Stamp | Treatment |
+//! |---|---|
+//! | 1 | Applied with the original behavior, which `supports(BASELINE)` selects. |
+//! | 2 to 5 | Refused ([`is_obsolete`]): only a cluster with older builds stamped these. |
+//! | 6 and above | Applied with the behavior of that version. |
 
 use crate::error::CommandError;
 
 /// The newest engine version that this release supports.
 pub const VERSION: u32 = 7;
 
-/// Replicas compare state digests.
-pub const STATE_VERIFICATION: u32 = 2;
-/// Keys can be evicted.
-pub const EVICTION: u32 = 3;
-/// Slots can be migrated to other shards.
-pub const MIGRATION: u32 = 3;
-/// Scripts run with the ACL permissions of their caller.
-pub const SCRIPT_ACL: u32 = 4;
-/// Commands match Redis 8.8 in additional edge cases.
-pub const REDIS_8_8_EDGE_CASES: u32 = 5;
-/// Commands match Redis 8.8 instead of 8.0 and 7.0.
-pub const REDIS_8_8: u32 = 4;
-/// Every replica produces the same replication stream for Redis replicas.
-pub const REPLICATION_STREAM: u32 = 5;
+/// The lowest version that new entries are stamped with. Below it, commands match Redis 8.0 and 7.0
+/// instead of Redis 8.8 and Valkey 9.1.
+pub const BASELINE: u32 = 6;
+
+/// Whether entries with this version come from an unsupported build and must not be applied.
+pub const fn is_obsolete(version: u32) -> bool {
+    1 < version && version < BASELINE
+}
 
 /// The stream for Redis replicas has `SELECT` inside `MULTI`, and plain pops for `LMPOP` and `ZMPOP`.
 /// The stream's offset is replicated state, so its bytes must not change for older entries.
@@ -44,8 +51,6 @@ pub const PLAIN_REPLICATION_COMMANDS: u32 = 7;
 /// Entries can replay the writes of a Redis master or AOF: see [`crate::REPLAY`].
 pub const REDIS_REPLAY: u32 = 7;
 
-/// Commands match Redis 8.8 and Valkey 9.1 in further edge cases, and new commands exist.
-pub const VALKEY_9_1_COMPAT: u32 = 6;
 /// Entries can carry an allocation budget, work on repeated sources is bounded, and `RESTORE` accepts
 /// every stream that commands can produce.
 pub const RESOURCE_LIMITS: u32 = 7;

@@ -70,9 +70,6 @@ errors! {
     PASSWORD_BITS = "ERR ACL GENPASS argument must be the number of bits for the output password, a positive number up to 4096";
     /// `ACL LOAD` and `ACL SAVE` without `aclfile`.
     NO_ACL_FILE = "ERR This Redis instance is not configured to use an ACL file. You may want to specify users via the ACL SETUSER command and then issue a CONFIG REWRITE (assuming you have a Redis configuration file set) in order to store users in the Redis configuration.";
-    /// A writing script of a restricted user while a replica of the shard does not support that yet.
-    SCRIPT_ACL_UNSUPPORTED = "ERR scripts of a restricted user require all nodes of the shard to be reachable and \
-     running this release";
     /// An ACL change while the topology group has no quorum. Nothing has changed.
     ACL_NOT_COMMITTED = "CLUSTERDOWN the topology group cannot commit ACL changes at the moment";
     /// An ACL change that may have been committed or may still be.

@@ -13,6 +13,7 @@ use std::sync::Arc;
 use anyhow::{Context as _, bail, ensure};
 use quoris_engine::effects::Effect;
 use quoris_engine::snapshot::Loader;
+use quoris_engine::version::is_obsolete;
 use quoris_engine::{Engine, Interests, Stamp, UnknownCommand};
 use quoris_gateway::host_scripts;
 use quoris_shard::{ENGINE_VERSION, empty_engine};
@@ -245,6 +246,10 @@ impl ReplayState {
         let Record { index, term, stamp, .. } = *record;
         let known = stamp.engine_version <= ENGINE_VERSION;
         ensure!(known, "entry {index} is of a newer release: use its quoris-node");
+        ensure!(
+            !is_obsolete(stamp.engine_version),
+            "entry {index} is of a build that is no longer supported: use its quoris-node"
+        );
         let quoris_storage::Stamp { now_ms, seed, engine_version } = stamp;
         let stamp = Stamp { now_ms, seed, engine_version };
         self.engine.enter_term(term);

@@ -1,4 +1,4 @@
-//! Wall clock jumps, and log entries written by a newer release.
+//! Wall clock jumps, and log entries written by other releases.
 
 mod support;
 
@@ -7,7 +7,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use quoris_consensus::{Proposal, Stamp};
-use quoris_engine::version::REPLICATION_STREAM;
+use quoris_engine::version::BASELINE;
 use quoris_env::{Clock, Exit};
 use quoris_gateway::Gateway;
 use quoris_server::SystemClock;
@@ -69,8 +69,8 @@ fn keys_expire_after_clock_jumps_back() {
     });
 }
 
-/// Proposes an entry as a newer release would, and asserts that the node stops with an explanation.
-fn assert_entry_stops_node(engine_version: u32, payload: &'static [u8]) {
+/// Proposes an entry as another release would, and asserts that the node stops and gives `advice`.
+fn assert_entry_stops_node(engine_version: u32, payload: &'static [u8], advice: &str) {
     run(async {
         let env = test_env();
         let running = start(&env, &[]).await;
@@ -82,27 +82,36 @@ fn assert_entry_stops_node(engine_version: u32, payload: &'static [u8]) {
         group.propose(proposal);
         assert_eq!(running.task.await.expect("no panic"), Exit::Failed);
         let fault = group.watch().borrow().fault.clone().expect("it says why");
-        assert!(fault.contains("this release does not know"), "{fault}");
-        assert!(fault.contains("start a newer release"), "{fault}");
+        assert!(fault.contains(advice), "{fault}");
     });
 }
 
+const SET: &[u8] = b"*3\r\n$3\r\nSET\r\n$1\r\na\r\n$1\r\n2\r\n";
+
 #[test]
 fn node_stops_at_entry_from_newer_release() {
-    assert_entry_stops_node(u32::MAX, b"*3\r\n$3\r\nSET\r\n$1\r\na\r\n$1\r\n2\r\n");
-    assert_entry_stops_node(1, b"*2\r\n$9\r\nQUORISATE\r\n$1\r\na\r\n");
+    let advice = "this release does not know: start a newer release";
+    assert_entry_stops_node(u32::MAX, SET, advice);
+    assert_entry_stops_node(1, b"*2\r\n$9\r\nQUORISATE\r\n$1\r\na\r\n", advice);
 }
 
-/// A Redis replica logs the error and retries every second.
 #[test]
-fn psync_is_rejected_until_all_nodes_are_upgraded() {
+fn node_stops_at_entry_from_unsupported_build() {
+    for version in 2..BASELINE {
+        assert_entry_stops_node(version, SET, "no longer supported");
+    }
+}
+
+#[test]
+fn new_command_is_rejected_until_all_nodes_are_upgraded() {
     run(async {
-        let env = quoris_env::Env { engine_version: REPLICATION_STREAM - 1, ..test_env() };
+        let env = quoris_env::Env { engine_version: BASELINE, ..test_env() };
         let running = start(&env, &[]).await;
         let mut client = Client::connect(&running.gateway).await;
-        client.send(b"PSYNC ? -1\r\n").await;
+        client.assert_reply("SET a 1", "+OK\r\n").await;
+        client.send(b"RESTORE-CHUNKS {k}a 0 {k}b\r\n").await;
         let reply = client.read_line().await;
-        assert!(reply.starts_with("-NOMASTERLINK") && reply.contains("new release"), "{reply}");
+        assert!(reply.starts_with("-ERR") && reply.contains("new release"), "{reply}");
         running.gateway.stop(Exit::Shutdown);
         running.task.await.expect("the node stops without a panic");
     });

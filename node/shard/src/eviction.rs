@@ -14,7 +14,7 @@ use std::collections::VecDeque;
 use std::rc::Rc;
 use std::time::Duration;
 
-use quoris_engine::{Settings, Victims, WorkBudget, version};
+use quoris_engine::{Settings, Victims, WorkBudget};
 use quoris_resp::encode_command;
 use tokio::time::{Instant, sleep};
 
@@ -142,12 +142,7 @@ impl Shard {
             self.set_full(excess > 0);
             return false;
         };
-        if self.engine_version() < version::EVICTION {
-            // Some replicas may not support eviction, so writes are rejected instead.
-            self.set_full(self.is_leader());
-            return false;
-        }
-        if !self.may_evict() {
+        if !expiry::may_remove_keys(self) {
             return false;
         }
         let Ok(engine) = self.engine.try_borrow() else { return false };
@@ -184,15 +179,11 @@ impl Shard {
         eviction.used.get().saturating_sub(eviction.in_flight_bytes())
     }
 
-    fn may_evict(&self) -> bool {
-        expiry::may_remove_keys(self) && self.engine_version() >= version::EVICTION
-    }
-
     /// Proposes the out-of-memory setting if it differs from the replicated one or `always` is set.
     fn replicate_oom_state(&self, always: bool) {
         let Some(is_full) = self.eviction.is_full.get() else { return };
         let Ok(engine) = self.engine.try_borrow() else { return };
-        if (always || engine.settings().out_of_memory != is_full) && self.may_evict() {
+        if (always || engine.settings().out_of_memory != is_full) && expiry::may_remove_keys(self) {
             let answer: &[u8] = if is_full { b"yes" } else { b"no" };
             let args = [b"quoris.setting", Settings::OUT_OF_MEMORY.as_bytes(), answer];
             let mut out = Vec::new();

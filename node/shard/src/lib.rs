@@ -108,7 +108,7 @@ pub struct Shard {
     pub started_ms: u64,
     group: RefCell<Option<GroupHandle>>,
     cluster: Rc<Cluster>,
-    /// The highest engine version seen in an applied entry.
+    /// The highest engine version seen in an applied entry, and at least the baseline.
     logged_version: Cell<u32>,
     frontend: RefCell<Option<Weak<dyn Frontend>>>,
     function_changes: FunctionChanges,
@@ -192,7 +192,7 @@ impl Shard {
             started_ms: now_ms,
             group: RefCell::default(),
             cluster,
-            logged_version: Cell::new(0),
+            logged_version: Cell::new(quoris_engine::version::BASELINE),
             frontend: RefCell::default(),
             function_changes: FunctionChanges::default(),
             is_writing_full_resync: Cell::new(false),
@@ -323,7 +323,8 @@ impl Shard {
 
     /// The engine version that new entries are stamped with, which gates changes of behavior. It is
     /// the higher of the version that all members report and the highest version in the log. The
-    /// latter lets a leader that restarted while other members are down keep the version.
+    /// latter lets a leader that restarted while other members are down keep the version. It is
+    /// never below [`quoris_engine::version::BASELINE`].
     pub fn engine_version(&self) -> u32 {
         if let Ok(engine) = self.engine.try_borrow() {
             let logged = engine.last_stamp().engine_version;

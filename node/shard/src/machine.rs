@@ -11,6 +11,7 @@ use quoris_consensus::{
 };
 use quoris_engine::effects::{Effect, Effects};
 use quoris_engine::snapshot::{Checker, Loader};
+use quoris_engine::version::is_obsolete;
 use quoris_engine::{Engine, Seeds, Settings, Stamp, UnknownCommand};
 
 use crate::budget::BackgroundTask;
@@ -65,6 +66,13 @@ impl StateMachine for ShardMachine {
         let known = shard.cluster().newest_version();
         if self.fatal_error.is_none() && entry.stamp.engine_version > known {
             self.fatal_error = Some(upgrade_required(entry.position, "behavior"));
+        }
+        if self.fatal_error.is_none() && is_obsolete(entry.stamp.engine_version) {
+            self.fatal_error = Some(format!(
+                "entry {} was written by a build that is no longer supported: start the build of \
+                 commit ae33105 on this data directory and run SAVE, then upgrade",
+                entry.position
+            ));
         }
         if self.fatal_error.is_some() {
             return;

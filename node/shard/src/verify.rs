@@ -26,7 +26,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use quoris_cluster::DigestComparison;
 use quoris_consensus::{Backoff, GroupHandle, LogPosition, RaftId};
-use quoris_engine::version;
 use quoris_env::Exit;
 use tokio::sync::Notify;
 use tokio::task::yield_now;
@@ -119,15 +118,10 @@ pub(crate) fn applied(shard: &Shard, position: LogPosition) {
 }
 
 impl Shard {
-    /// Starts a verification round. Returns false if the engine version does not support it. Must
-    /// be called on the leader.
-    pub fn propose_verification(&self) -> bool {
-        let is_supported = self.engine_version() >= version::STATE_VERIFICATION;
-        if is_supported {
-            self.verifier.last_round.set(Instant::now());
-            self.propose(VERIFY, Bytes::from_static(PAYLOAD));
-        }
-        is_supported
+    /// Starts a verification round. Must be called on the leader.
+    pub fn propose_verification(&self) {
+        self.verifier.last_round.set(Instant::now());
+        self.propose(VERIFY, Bytes::from_static(PAYLOAD));
     }
 }
 
@@ -190,7 +184,8 @@ pub(crate) async fn run(shard: Rc<Shard>) {
         let is_back = is_unconfirmed && comparison.diverged.is_empty();
         let is_due = shard.frontend().options().verify_period.is_some_and(|period| since >= period);
         let is_time = is_due || is_back && since >= RECHECK_DELAY;
-        if is_time && leads_others(&shard.group()) && shard.propose_verification() {
+        if is_time && leads_others(&shard.group()) {
+            shard.propose_verification();
             is_unconfirmed &= !is_back;
         }
         last = comparison;

@@ -6,7 +6,9 @@ use std::sync::Arc;
 
 use proptest::prelude::*;
 use quoris_storage::disk::Fault;
-use quoris_storage::{Compaction, Disk, DiskMeta, MemoryDisk, Meta, MetaError, OpenMode, RealDisk};
+use quoris_storage::{
+    Compaction, DataDir, Disk, DiskMeta, MemoryDisk, Meta, MetaError, OpenMode, RealDisk, open_meta,
+};
 
 type Pairs = BTreeMap<Vec<u8>, Vec<u8>>;
 
@@ -224,4 +226,18 @@ fn changes_recovered_after_a_failed_sync_survive_power_failure() {
             assert_eq!(meta.get(key).unwrap().as_deref(), Some(&value[..]), "seed {seed}");
         }
     }
+}
+
+#[test]
+fn missing_metadata_next_to_a_log_is_an_error() {
+    let disk = MemoryDisk::new().mount();
+    let data = DataDir::open(&disk, Path::new("/data"), [7; 20]).unwrap();
+    let start = || open_meta(&disk, &data, Compaction::Inline);
+    drop(start().unwrap());
+    disk.create_dir_all(&data.aof()).unwrap();
+    drop(start().unwrap());
+    disk.remove_file(Path::new("/data/meta/meta.log")).unwrap();
+    let error = start().unwrap_err();
+    assert!(matches!(&error, MetaError::Missing { .. }), "{error}");
+    assert!(error.to_string().starts_with("/data/meta/meta.log: missing"), "{error}");
 }

@@ -174,30 +174,12 @@ fn leftovers_are_removed_and_a_full_disk_is_an_error() {
 }
 
 #[test]
-fn legacy_snapshot_is_converted() {
+fn obsolete_snapshot_is_refused_and_kept() {
     let disk = MemoryDisk::new();
     drop(open(&disk));
-    let meta = meta(8);
-    let mut old = b"QUORSNP\n".to_vec();
-    let header_len = 40 + meta.group.len() + meta.membership.len();
-    old.extend_from_slice(&1_u32.to_le_bytes());
-    old.extend_from_slice(&(header_len as u32).to_le_bytes());
-    old.extend_from_slice(&meta.index.to_le_bytes());
-    old.extend_from_slice(&meta.term.to_le_bytes());
-    for part in [meta.group.as_bytes(), &meta.membership] {
-        old.extend_from_slice(&(part.len() as u32).to_le_bytes());
-        old.extend_from_slice(part);
-    }
-    assert_eq!(old.len(), header_len);
-    let state = [b"REDIS0011", &payload(8)[..], &[7; 8]].concat();
-    old.extend_from_slice(&state);
-    old.extend_from_slice(&(state.len() as u64).to_le_bytes());
-    let checksum = crc32c::crc32c(&old);
-    old.extend_from_slice(&checksum.to_le_bytes());
     let path = Path::new(DIR).join("00000000000000000008-00000000000000000000.snapshot");
-    let file = disk.open(&path, OpenMode::CreateNew).unwrap();
-    file.write_all_at(&old, 0).unwrap();
-
-    assert_is(&open(&disk).latest().unwrap().unwrap(), 8);
-    assert_eq!(disk.list(Path::new(DIR)).unwrap().len(), 1);
+    disk.open(&path, OpenMode::CreateNew).unwrap();
+    let error = Snapshots::open(disk.mount(), Path::new(DIR), &meta(8).group).unwrap_err();
+    assert!(matches!(error, SnapshotError::Obsolete { .. }), "{error}");
+    assert!(disk.exists(&path).unwrap());
 }

@@ -151,7 +151,7 @@ mod tests {
         let mut payload = Vec::new();
         let args: Vec<_> = line.split(' ').map(str::as_bytes).collect();
         encode_command(&mut payload, args.into_iter());
-        let stamp = Stamp { now_ms: 1, seed: 1, engine_version: 3 };
+        let stamp = Stamp { now_ms: 1, seed: 1, engine_version: quoris_engine::VERSION };
         let mut applying = engine.begin(stamp, Interests::default());
         assert_eq!(applying.run_payload(&payload).expect("it is known"), 0, "{line}");
         applying.finish();

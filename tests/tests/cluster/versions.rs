@@ -5,16 +5,17 @@ use quoris_tests::cluster::Cluster;
 use quoris_tests::subprocess::cli;
 use quoris_tests::wait;
 
-/// Sends `CLUSTER VERIFY`, which the leader accepts only if it knows that all replicas support it.
-fn verify(cluster: &Cluster) -> Option<String> {
+/// Succeeds if the leader runs a command of engine version 7, which all replicas must support.
+fn try_new_command(cluster: &Cluster) -> Option<()> {
     let leader = &cluster.nodes[*cluster.leaders().first()?];
-    Some(text(&query(leader.address(), "CLUSTER VERIFY").ok()?))
+    let reply = text(&query(leader.address(), "RESTORE-CHUNKS {k}a 0 {k}b").ok()?);
+    reply.contains("chunks of the payload are missing").then_some(())
 }
 
 #[test]
 fn engine_version_survives_restart_with_absent_node() {
     let mut cluster = Cluster::start(1, 3, &["--cluster-node-timeout", "2000"]);
-    wait::until("all versions are known", || verify(&cluster).filter(|reply| reply == "OK"));
+    wait::until("all versions are known", || try_new_command(&cluster));
     // This write records the engine version in the log.
     let leader = cluster.nodes[cluster.leaders()[0]].address();
     assert_eq!(text(&query(leader, "SET key 1").expect("a reply")), "OK");
@@ -24,7 +25,7 @@ fn engine_version_survives_restart_with_absent_node() {
     for node in &mut cluster.nodes[..2] {
         node.restart();
     }
-    wait::until("two are enough", || verify(&cluster).filter(|reply| reply == "OK"));
+    wait::until("two are enough", || try_new_command(&cluster));
 }
 
 #[test]
@@ -41,7 +42,7 @@ fn dead_node_disables_no_feature_after_restart() {
     for command in ["ACL SETUSER ann on >secret", "ACL SETROLE reader +@read"] {
         wait::until(command, || (text(&query(address, command).ok()?) == "OK").then_some(()));
     }
-    wait::until("replicas can be compared", || verify(&cluster).filter(|reply| reply == "OK"));
+    wait::until("the newest version is enabled", || try_new_command(&cluster));
     let node = address.to_string();
     let set = cli(&["config", "set", "--yes", "-n", &node, "requirepass", "hunter2"]).success();
     assert!(!set.contains("hunter2"), "{set}");

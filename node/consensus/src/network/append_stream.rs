@@ -61,8 +61,7 @@ impl AckRecorder {
             let timeout = Duration::from_millis(reply.lease_ms.into());
             self.lease.granted(Grant { follower, term, sent_at, timeout }, &self.timing);
         }
-        // An older release does not report its clock, and is assumed to agree.
-        let unix_ms = if reply.unix_ms == 0 { self.clock.unix_ms() } else { reply.unix_ms };
+        let unix_ms = reply.unix_ms;
         let received_at = self.clock.boot_time();
         self.follower_clocks.record(follower, Sample { unix_ms, sent_at, received_at });
     }

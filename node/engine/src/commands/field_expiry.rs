@@ -14,7 +14,7 @@ use crate::context::{Expiring, ReadCx, WriteCx};
 use crate::error::{CommandError, Result};
 use crate::spec::{Arg, one_of, token};
 use crate::types::{Hash, Set};
-use crate::version::{REDIS_8_8, UPGRADE_PENDING};
+use crate::version::{BASELINE, UPGRADE_PENDING};
 
 /// `NX`, `XX`, `GT` or `LT`.
 pub const CONDITION: Arg = one_of(
@@ -228,7 +228,7 @@ pub fn expire<T: PartSyntax>(
     let at_ms = parse_expire_time(args.get(2), unit, cx.stamp_ms(), name)?;
     let (condition, part_args) = parse_condition_and_parts::<T>(&args)?;
     let is_plain = part_args == (5 + usize::from(condition.is_some())..args.len());
-    if !is_plain && !cx.supports(REDIS_8_8) {
+    if !is_plain && !cx.supports(BASELINE) {
         return Err(UPGRADE_PENDING);
     }
     let part_args = args.range(part_args);

@@ -9,7 +9,7 @@ use crate::commands::field_expiry::{parse_expire_time, part_range, unknown_argum
 use crate::commands::options::is;
 use crate::context::{Expiry, WriteCx};
 use crate::error::{CommandError, Result};
-use crate::version::{REDIS_8_8, UPGRADE_PENDING};
+use crate::version::{BASELINE, UPGRADE_PENDING};
 
 /// The error of `HSETEX` and `SADDEX` for conflicting expiration options.
 pub const ONE_EXPIRY_OR_KEEPTTL: CommandError =
@@ -89,7 +89,7 @@ impl Options {
             }
         }
         let part_args = part_args.ok_or_else(|| CommandError::arity(grammar.command))?;
-        if part_args.end < args.len() && !cx.supports(REDIS_8_8) {
+        if part_args.end < args.len() && !cx.supports(BASELINE) {
             return Err(UPGRADE_PENDING);
         }
         Ok(Options { exist, expiry, part_args })

@@ -129,7 +129,7 @@ fn find_node_command(settings: &Settings, args: &Args<'_>) -> Result<Option<&'st
 }
 
 /// Returns whether a command that does not allocate was nevertheless rejected with `OOM` before
-/// [`REDIS_8_8`](crate::version::REDIS_8_8).
+/// [`BASELINE`](crate::version::BASELINE).
 pub(super) fn was_denyoom(command: &'static Command) -> bool {
     matches!(command.spec.name, "hexpire" | "hpexpire" | "hexpireat" | "hpexpireat")
 }

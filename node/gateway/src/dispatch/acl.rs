@@ -1,7 +1,7 @@
 //! Authentication and ACL checks for clients that are unauthenticated or restricted.
 
+use quoris_engine::Args;
 use quoris_engine::spec::Flags;
-use quoris_engine::{Args, version};
 
 use super::run::{Runner, StepResult};
 use crate::node_error;
@@ -23,10 +23,6 @@ impl Runner<'_> {
             let needs_no_auth =
                 entry.has(Flags::NO_AUTH) || self.gateway.is_proven_claim(entry, args);
             return (!needs_no_auth).then(|| self.reject(entry, &node_error::NO_AUTH, output));
-        }
-        let is_writing_script = entry.as_read.is_some() && entry.command.writes();
-        if is_writing_script && self.gateway.shard.engine_version() < version::SCRIPT_ACL {
-            return Some(self.reject(entry, &node_error::SCRIPT_ACL_UNSUPPORTED, output));
         }
         let is_in_multi = session.is_in_multi();
         let Err(denial) = self.gateway.check_permissions(session, entry, args) else {

@@ -8,7 +8,6 @@ use std::cell::{Cell, RefCell};
 use std::time::Duration;
 
 use bytes::Bytes;
-use quoris_engine::version::REPLICATION_STREAM;
 use quoris_resp::encode_command;
 use quoris_shard::tags;
 use tokio::time::Instant;
@@ -83,18 +82,10 @@ impl Gateway {
         }
     }
 
-    /// Whether the shard's engine version supports the replication stream.
-    pub(super) fn supports_stream(&self) -> bool {
-        self.shard.engine_version() >= REPLICATION_STREAM
-    }
-
-    /// Proposes a stream command, unless a node of the shard is too old to apply it.
     fn propose_stream_command(&self, words: &[&[u8]]) {
-        if self.supports_stream() {
-            let mut payload = Vec::new();
-            encode_command(&mut payload, words.iter().copied());
-            self.shard.propose(tags::PROPAGATION, Bytes::from(payload));
-        }
+        let mut payload = Vec::new();
+        encode_command(&mut payload, words.iter().copied());
+        self.shard.propose(tags::PROPAGATION, Bytes::from(payload));
     }
 
     /// Subscribes to all of the cluster's messages while this node is the leader and the stream is

@@ -31,11 +31,6 @@ const NO_LEADER: CommandError = CommandError::fixed(
     "NOMASTERLINK This node is behind the replica, and its shard has no leader",
 );
 
-/// Makes the replica retry during a rolling upgrade from a release without `PSYNC` support.
-const UPGRADE_PENDING: CommandError = CommandError::fixed(
-    "NOMASTERLINK This shard accepts replicas once all its nodes run the new release",
-);
-
 /// A replica waiting for the snapshot of its full resync.
 pub(super) struct PendingSync {
     session: Weak<Session>,
@@ -118,15 +113,7 @@ pub(super) async fn resync(
 
 /// Sends a snapshot, followed by the stream from that point on.
 pub(super) async fn full_resync(gateway: Rc<Gateway>, session: Rc<Session>) -> Result {
-    let (rdb_only, started) =
-        (session.replica_link.borrow().as_ref().is_some_and(|link| link.rdb_only), Instant::now());
-    // Nodes that have just connected may not have reported their engine versions yet.
-    while !rdb_only && !gateway.supports_stream() {
-        if started.elapsed() >= SYNC_WAIT {
-            return Err(UPGRADE_PENDING);
-        }
-        sleep(POLL_INTERVAL).await;
-    }
+    let rdb_only = session.replica_link.borrow().as_ref().is_some_and(|link| link.rdb_only);
     let (sender, mut receiver) = oneshot::channel();
     gateway
         .psync

@@ -40,7 +40,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use quoris_consensus::Backoff;
-use quoris_engine::{SlotSet, SlotState, version};
+use quoris_engine::{SlotSet, SlotState};
 use quoris_topology::migration::{LocalSlotState, Side};
 use quoris_topology::{JobId, Migration};
 use tokio::sync::{mpsc, watch};
@@ -116,11 +116,6 @@ impl ChangeSignal {
     async fn wait(&mut self) {
         let _ = timeout(RECHECK_INTERVAL, self.0.changed()).await;
     }
-}
-
-/// Whether all members support migration entries. An older release would stop at one.
-fn is_supported(shard: &Shard) -> bool {
-    shard.engine_version() >= version::MIGRATION
 }
 
 /// Identifies a spawned task.

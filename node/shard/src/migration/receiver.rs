@@ -19,7 +19,7 @@ use tokio::sync::mpsc::UnboundedSender;
 use tokio::time::{Instant, timeout_at};
 
 use super::entries::{ProposalOutcome, SlotTransition, import_entry};
-use super::{ChangeSignal, LeaderJobContext, is_supported};
+use super::{ChangeSignal, LeaderJobContext};
 use crate::Shard;
 
 /// How long a new stream waits for its attempt to appear in this node's copy of the topology.
@@ -142,7 +142,7 @@ pub(super) async fn receive(shard: Weak<Shard>, accepted: IncomingStream) {
             () = signal.wait() => if acks.is_closed() { return },
             chunk = chunks.next(), if progress.in_flight.get() < IN_FLIGHT_MAX => match chunk {
                 Some(chunk) => {
-                    // An older release sends no time.
+                    // A source that is shutting down sends no time.
                     if chunk.now_ms > 0
                         && let Err(reason) = ctx.shard.adopt_time(chunk.now_ms)
                     {
@@ -174,9 +174,6 @@ async fn admit(ctx: &LeaderJobContext, attempt: u32) -> Result<Rc<ImportProgress
     let lost = |reason: &str| new_ack(Status::Lost, 0, reason);
     if ctx.shard.group().renew_lease().await.is_err() {
         return Err(not_yet("the target has another leader"));
-    }
-    if !is_supported(&ctx.shard) {
-        return Err(not_yet("a node of the target may run an older release"));
     }
     let deadline = Instant::now() + ATTEMPT_TIMEOUT;
     let mut signal = ChangeSignal::subscribe(&ctx.shard);

@@ -24,7 +24,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use super::entries::{ProposalOutcome, SlotTransition};
 use super::outbox::Outbox;
-use super::{ChangeSignal, LeaderJobContext, PAUSE, is_supported};
+use super::{ChangeSignal, LeaderJobContext, PAUSE};
 use crate::Shard;
 use crate::budget::BackgroundTask;
 
@@ -88,7 +88,7 @@ pub(super) async fn run(ctx: &LeaderJobContext) {
         let is_ours = |it: &ActiveAttempt| (it.attempt, it.carrier) == (job.attempt, job.carrier);
         match job.source_action(mark, active.as_ref().is_some_and(is_ours)) {
             SourceAction::Wait => signal.wait().await,
-            SourceAction::Begin if job.is_paused || !is_supported(&ctx.shard) => {
+            SourceAction::Begin if job.is_paused => {
                 signal.wait().await;
             }
             SourceAction::Begin => {

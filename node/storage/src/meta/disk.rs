@@ -292,7 +292,7 @@ fn replay(state: &mut State) -> io::Result<Result<(), String>> {
 }
 
 /// Encodes a complete file that holds these pairs.
-pub(super) fn compacted(pairs: &BTreeMap<Vec<u8>, Vec<u8>>) -> Vec<u8> {
+fn compacted(pairs: &BTreeMap<Vec<u8>, Vec<u8>>) -> Vec<u8> {
     let mut bytes = MAGIC.to_vec();
     for (key, value) in pairs {
         let offset = bytes.len() as u64;

@@ -70,7 +70,7 @@ pub(super) fn read_header(file: &dyn DiskFile) -> io::Result<Result<Layout, &'st
 }
 
 /// Decodes the value of the auxiliary field, starting at the version.
-pub(super) fn decode_meta(field: &[u8]) -> Option<SnapshotMeta> {
+fn decode_meta(field: &[u8]) -> Option<SnapshotMeta> {
     let (fixed, rest) = field.split_at_checked(FIXED_BYTES)?;
     let (group, rest) = take_part(rest)?;
     let (membership, rest) = take_part(rest)?;

@@ -29,7 +29,7 @@ pub(super) const COMMANDS: &[Command] = &[
 ];
 
 /// Writes a longitude and latitude. With `is_exact`, prints up to 17 decimal places, as engine
-/// versions before [`REDIS_8_8`](crate::version::REDIS_8_8) do.
+/// versions before [`BASELINE`](crate::version::BASELINE) do.
 fn write_point(reply: &mut Writer<'_>, point: Point, is_exact: bool) {
     reply.array(2);
     for degrees in [point.longitude, point.latitude] {

@@ -16,7 +16,7 @@ use crate::growth::SORTED_SET_OVERHEAD;
 use crate::keyspace::Value;
 use crate::types::geohash::{BoundingBox, Point, Shape, cover};
 use crate::types::{ScoredMember, SortedSet, SortedSetTuning};
-use crate::version::REDIS_8_8;
+use crate::version::BASELINE;
 
 /// Results of a search.
 #[derive(Debug, Default)]
@@ -83,7 +83,7 @@ pub(super) fn read(
 ) -> Result {
     let set = cx.get::<SortedSet>(&cx.key(&args, 1))?;
     let query = Query::parse(&args, set, grammar)?;
-    write_results(set, &query, !cx.supports(REDIS_8_8), reply);
+    write_results(set, &query, !cx.supports(BASELINE), reply);
     Ok(())
 }
 
@@ -98,7 +98,7 @@ pub(super) fn read_or_store(
     let set = cx.get::<SortedSet>(&cx.key(&args, source))?;
     let query = Query::parse(&args, set, grammar)?;
     let Some(destination) = query.destination else {
-        write_results(set, &query, !cx.supports(REDIS_8_8), reply);
+        write_results(set, &query, !cx.supports(BASELINE), reply);
         return Ok(());
     };
     let tuning = SortedSetTuning::new(cx.settings(), cx.hasher());

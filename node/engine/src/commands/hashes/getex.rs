@@ -14,7 +14,7 @@ use crate::error::{CommandError, Result};
 use crate::growth::{Growth, text_len};
 use crate::spec::{Flags, Group, KeyAccess, Spec, block, integer, key, one_of, string, token};
 use crate::types::Hash;
-use crate::version::REDIS_8_8;
+use crate::version::BASELINE;
 
 /// HGETEX key [EX seconds | PX milliseconds | EXAT unix-time-seconds | PXAT unix-time-milliseconds |
 /// PERSIST] FIELDS numfields field [field …]
@@ -153,7 +153,7 @@ fn hsetex(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resul
     let removes = matches!(expiry, Expiry::At(at_ms) if at_ms <= now_ms);
     // As in Redis 8.8, the fields are inserted before they are deleted, which can change the hash's
     // encoding.
-    let passes_through = cx.supports(REDIS_8_8);
+    let passes_through = cx.supports(BASELINE);
     let hash = cx.get_or_new::<Hash>(&key)?;
     hash.prepare_for(names.len(), &limits);
     for at in options.part_args.step_by(2) {

@@ -13,7 +13,7 @@ use crate::context::{ReadCx, WriteCx};
 use crate::effects::EventClass;
 use crate::error::{NO_SUCH_KEY, Result, SYNTAX};
 use crate::spec::{Arg, Categories, Flags, Group, KeyAccess, Spec, integer, key, token};
-use crate::version::{UPGRADE_PENDING, VALKEY_9_1_COMPAT};
+use crate::version::{BASELINE, UPGRADE_PENDING};
 
 /// BLESS CLEAR | GET | SCAN | SET
 pub(super) const BLESS: Command = Command {
@@ -31,7 +31,6 @@ const fn change(name: &'static str, summary: &'static str) -> Spec {
     Spec::new(name, Group::Generic, "8.12.0", summary)
         .sub_args(CHANGED)
         .categories(Categories::DANGEROUS)
-        .min_engine_version(VALKEY_9_1_COMPAT)
 }
 
 /// BLESS CLEAR key NO-EVICT
@@ -78,7 +77,7 @@ fn check_flag(word: &[u8]) -> Result {
 }
 
 fn bless(cx: &mut WriteCx<'_>, args: &Args<'_>, reply: &mut Writer<'_>, blessed: bool) -> Result {
-    if !cx.supports(VALKEY_9_1_COMPAT) {
+    if !cx.supports(BASELINE) {
         return Err(UPGRADE_PENDING);
     }
     check_flag(args.get(3))?;

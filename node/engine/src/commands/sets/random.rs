@@ -11,7 +11,7 @@ use crate::effects::EventClass;
 use crate::error::{MUST_BE_POSITIVE, OUT_OF_RANGE, REPLY_TOO_LARGE, Result, SYNTAX};
 use crate::spec::{Flags, Group, KeyAccess, Spec, integer, key};
 use crate::types::Set;
-use crate::version::REDIS_8_8_EDGE_CASES;
+use crate::version::BASELINE;
 
 /// When `SPOP` removes at least this many times as many members as remain, Redis rebuilds the set,
 /// which can change its encoding.
@@ -50,7 +50,7 @@ fn spop(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result 
     // The set borrows the context, so use a copy of the generator and write it back afterwards.
     let mut rng = cx.rng().clone();
     let limits = super::limits(cx);
-    let can_reencode = cx.supports(REDIS_8_8_EDGE_CASES);
+    let can_reencode = cx.supports(BASELINE);
     let set = cx.get_mut::<Set>(&key)?;
     let taken = requested.min(set.as_ref().map_or(0, |set| set.len()));
     if count.is_some() {

@@ -14,7 +14,7 @@ use crate::error::{CommandError, NOT_INTEGER, Result, SYNTAX, WRONG_TYPE};
 use crate::growth::{Meter, SORTED_SET_OVERHEAD};
 use crate::keyspace::{Key, ValueRef};
 use crate::types::{Members, SortedSet};
-use crate::version::{REDIS_8_8, UPGRADE_PENDING};
+use crate::version::{BASELINE, UPGRADE_PENDING};
 
 const WEIGHT: CommandError = CommandError::fixed("ERR weight value is not a float");
 const NEGATIVE_LIMIT: CommandError = CommandError::fixed("ERR LIMIT can't be negative");
@@ -187,7 +187,7 @@ impl Request {
             limit: 0,
         };
         request.options(args, grammar)?;
-        if request.aggregate == Aggregate::Count && !cx.supports_version(REDIS_8_8) {
+        if request.aggregate == Aggregate::Count && !cx.supports_version(BASELINE) {
             return Err(UPGRADE_PENDING);
         }
         Ok(request)

@@ -14,7 +14,7 @@ use crate::spec::{
 };
 use crate::types::Stream;
 use crate::types::stream::{Group, StreamId};
-use crate::version::REDIS_8_8_EDGE_CASES;
+use crate::version::BASELINE;
 
 /// XGROUP CREATE | CREATECONSUMER | DELCONSUMER | DESTROY | HELP | SETID
 pub(super) const XGROUP: Command = Command {
@@ -194,8 +194,7 @@ fn create(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resul
         b"$" => stream.map_or(StreamId::MIN, Stream::last_id),
         text => arguments::id(text, 0)?,
     };
-    let group =
-        Group::new(last_id, options.entries_read_of(stream, cx.supports(REDIS_8_8_EDGE_CASES)));
+    let group = Group::new(last_id, options.entries_read_of(stream, cx.supports(BASELINE)));
     if !cx.get_or_new::<Stream>(&key)?.add_group(name, group) {
         return Err(BUSY);
     }
@@ -259,7 +258,7 @@ fn set_id(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resul
     let (key, name) = (cx.key(&args, 2), args.get(3));
     let stream = cx.get::<Stream>(&key)?.ok_or(NO_KEY)?;
     let last_of_stream = stream.last_id();
-    let entries_read = options.entries_read_of(Some(stream), cx.supports(REDIS_8_8_EDGE_CASES));
+    let entries_read = options.entries_read_of(Some(stream), cx.supports(BASELINE));
     let group = group(cx, &key, name)?;
     options.check(&args)?;
     group.last_id = match args.get(4) {

@@ -11,7 +11,7 @@ use crate::error::{CommandError, NO_SUCH_KEY, Result};
 use crate::spec::{Group as CommandGroup, KeyAccess, Spec, block, integer, key, string, token};
 use crate::types::Stream;
 use crate::types::stream::{Group, Producers, StreamId};
-use crate::version::REDIS_8_8;
+use crate::version::BASELINE;
 
 /// XINFO CONSUMERS | GROUPS | HELP | STREAM
 pub(super) const XINFO: Command = Command {
@@ -156,7 +156,7 @@ fn stream(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     let stream = cx.get::<Stream>(&cx.key(&args, 2))?.ok_or(NO_SUCH_KEY)?;
     let full = full_count(&args)?;
     // Older engine versions omit fields that have no data.
-    let (none, include_empty) = (Producers::default(), cx.supports(REDIS_8_8));
+    let (none, include_empty) = (Producers::default(), cx.supports(BASELINE));
     let producers = stream.producers().or(include_empty.then_some(&none));
     let producer_fields = if producers.is_some() { 6 } else { 0 };
     reply.map(producer_fields + if full.is_some() { 9 } else { 10 });

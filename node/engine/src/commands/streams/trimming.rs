@@ -8,7 +8,7 @@ use crate::error::{CommandError, Result};
 use crate::settings::Settings;
 use crate::spec::{Arg, integer, one_of, string, token};
 use crate::types::stream::{References, Threshold, Trim};
-use crate::version::REDIS_8_8;
+use crate::version::BASELINE;
 
 use super::arguments;
 
@@ -143,7 +143,7 @@ impl Options {
         };
         let references = self.references.unwrap_or_default();
         // `DELREF` and `ACKED` check every entry anyway, so they always trim exactly.
-        let is_exact = references != References::Keep && cx.supports(REDIS_8_8);
+        let is_exact = references != References::Keep && cx.supports(BASELINE);
         let approximate = self.approximate && !is_exact;
         Ok(Some(Trim { threshold, approximate, limit, references }))
     }

@@ -12,7 +12,7 @@ use crate::effects::EventClass;
 use crate::error::{Result, SYNTAX};
 use crate::keyspace::Key;
 use crate::spec::{Flags, Group, KeyAccess, Spec, integer, key, one_of, string, token};
-use crate::version::{REDIS_8_8, UPGRADE_PENDING};
+use crate::version::{BASELINE, UPGRADE_PENDING};
 
 /// SET key value [NX | XX | IFEQ value | IFNE value | IFDEQ digest | IFDNE digest] [GET]
 /// [EX s | PX ms | EXAT s | PXAT ms | KEEPTTL]
@@ -191,7 +191,7 @@ fn set(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
         return Ok(());
     }
     let options = Options::parse(&args, 3)?;
-    if options.combines && !cx.supports(REDIS_8_8) {
+    if options.combines && !cx.supports(BASELINE) {
         return Err(UPGRADE_PENDING);
     }
     let expiry = options.expiry(cx.stamp_ms(), "set")?;

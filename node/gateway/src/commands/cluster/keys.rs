@@ -3,7 +3,7 @@
 use quoris_cluster::Route;
 use quoris_engine::commands::{FLUSH_MODE, check_flush_mode};
 use quoris_engine::spec::{Categories, Flags, integer, string};
-use quoris_engine::{Args, CommandError, Result, Slot, error, version};
+use quoris_engine::{Args, CommandError, Result, Slot, error};
 use quoris_resp::{Writer, parse_i64};
 
 use super::{admin, cluster, spec};
@@ -101,11 +101,6 @@ fn flush_slot(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result
     check_flush_mode(&args, 3)?;
     let (is_leader, is_encrypted) = (cx.gateway.shard.is_leader(), cx.session.is_encrypted.get());
     match cx.gateway.routes().decide(slot, is_leader, false, is_encrypted) {
-        Route::Local
-            if is_leader && cx.gateway.shard.engine_version() < version::VALKEY_9_1_COMPAT =>
-        {
-            Err(version::UPGRADE_PENDING)
-        }
         Route::Local if is_leader => {
             let words = [b"quoris.flushslot".to_vec(), slot.number().to_string().into_bytes()];
             Ok(Outcome::Write(words.into()))

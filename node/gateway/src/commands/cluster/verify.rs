@@ -10,10 +10,6 @@ use crate::registry::{NodeCommand, NodeCx, Outcome};
 const NOT_THE_LEADER: CommandError =
     CommandError::fixed("ERR You should send CLUSTER VERIFY to a master");
 
-const UNSUPPORTED: CommandError = CommandError::fixed(
-    "ERR not all nodes of this shard have reported support for CLUSTER VERIFY yet",
-);
-
 /// CLUSTER VERIFY
 pub(super) const VERIFY: NodeCommand = NodeCommand::new(
     admin(
@@ -33,9 +29,7 @@ fn begin(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Out
     if !cx.gateway.accepts_writes(&cx.gateway.shard.group()) {
         return Err(node_error::TRY_AGAIN);
     }
-    if !cx.gateway.shard.propose_verification() {
-        return Err(UNSUPPORTED);
-    }
+    cx.gateway.shard.propose_verification();
     reply.ok();
     Ok(Outcome::Done)
 }

@@ -30,7 +30,7 @@ use crate::spec::{
     integer, key, one_of, pattern as pattern_arg, token,
 };
 use crate::types::{End, List, ListLimits};
-use crate::version::{REDIS_8_8, RESOURCE_LIMITS};
+use crate::version::{BASELINE, RESOURCE_LIMITS};
 
 /// SORT key [BY pattern] [LIMIT offset count] [GET pattern …] [ASC | DESC] [ALPHA]
 /// [STORE destination]
@@ -151,7 +151,7 @@ pub fn reads_by_pattern(command: &Command, args: &Args<'_>) -> Option<CommandErr
 fn sort_ro(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     let mut query = Query::parse(&args, false)?;
     query.is_scripted = cx.in_script;
-    if !cx.supports(REDIS_8_8) {
+    if !cx.supports(BASELINE) {
         query.parse_weight = number::parse_leniently;
     }
     let value = |name: &[u8]| cx.value(&cx.keyspace.key(name));
@@ -166,7 +166,7 @@ fn sort_ro(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
 fn sort(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     let mut query = Query::parse(&args, true)?;
     query.is_scripted = cx.in_script;
-    if !cx.supports(REDIS_8_8) {
+    if !cx.supports(BASELINE) {
         query.parse_weight = number::parse_leniently;
     }
     let value = |name: &[u8]| cx.value(&cx.keyspace.key(name));

@@ -20,7 +20,7 @@ pub(super) fn parse(text: &[u8]) -> Option<f64> {
     Some(if negative { -value } else { value })
 }
 
-/// The parser of engine versions before [`REDIS_8_8`](crate::version::REDIS_8_8): leading
+/// The parser of engine versions before [`BASELINE`](crate::version::BASELINE): leading
 /// whitespace is allowed, an empty string is zero, and subnormal values are rejected.
 pub(super) fn parse_leniently(text: &[u8]) -> Option<f64> {
     let text = &text[..memchr::memchr(0, text).unwrap_or(text.len())];
